@@ -195,7 +195,7 @@ impl App {
                 number,
                 message_id,
                 is_quiet: message.is_quiet,
-                accepted_ms: Some(clamp(message.time_ms)),
+                accepted_ms: message.is_final().then(|| clamp(message.time_ms)),
                 stream_seq: Some(message.stream_seq).filter(|seq| *seq > 0),
                 imported: Some(&message),
                 ..NewRow::at(message.header.clone(), last_position, &message.sender, &message.body)

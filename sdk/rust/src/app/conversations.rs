@@ -154,7 +154,7 @@ impl App {
             // A declined invitation leaves nothing to show, unless there is an earlier history.
             if head.is_unaccepted
                 && parts.len() == 1
-                && !summary.has_earlier_history
+                && summary.stay_seq == 0
                 && summary.archived_kind.is_none()
             {
                 return Ok(None);

@@ -37,11 +37,11 @@ impl Search {
     }
 }
 
-/// The timelines that one call has opened. An invitation that waits for an answer has none.
+/// The timelines that one call has opened.
 struct Timelines<'a> {
     app: &'a App,
     db: &'a Connection,
-    open: BTreeMap<AnyGroupId, Option<Timeline<'a>>>,
+    open: BTreeMap<AnyGroupId, Timeline<'a>>,
 }
 
 impl<'a> Timelines<'a> {
@@ -49,26 +49,27 @@ impl<'a> Timelines<'a> {
         Timelines { app, db, open: BTreeMap::new() }
     }
 
-    fn of(&mut self, group: &AnyGroupId) -> Result<Option<&Timeline<'a>>, StoreError> {
-        Ok(match self.open.entry(group.clone()) {
-            Entry::Occupied(open) => open.into_mut().as_ref(),
-            Entry::Vacant(new) => {
-                let is_hidden = self.app.0.settings.invitations != Invitations::Accept
-                    && conversations::read(self.db, group)?.is_invitation;
-                new.insert((!is_hidden).then(|| Timeline::new(self.app, self.db, group)).transpose()?)
-                    .as_ref()
-            }
-        })
+    /// If a group is an invitation without an answer: the number of the last message that this device had before.
+    fn invited_after(&self, group: &AnyGroupId) -> Result<Option<i64>, StoreError> {
+        let (summary, asks) =
+            (conversations::read(self.db, group)?, self.app.0.settings.invitations != Invitations::Accept);
+        Ok((asks && summary.is_invitation).then_some(summary.stay_seq))
     }
 
-    /// The item that shows a stored message now. With `must_be_current`, none if an edit has replaced that message.
+    /// The item that shows a stored message now, unless it has come with an invitation. With `must_be_current`, none if an edit has replaced that message.
     fn find(&mut self, message: &Message, must_be_current: bool) -> Result<Option<FoundItem>, StoreError> {
-        let Some(timeline) = self.of(&message.group)? else { return Ok(None) };
+        if let Entry::Vacant(new) = self.open.entry(message.group.clone()) {
+            new.insert(Timeline::new(self.app, self.db, &message.group)?);
+        }
+        let timeline = &self.open[&message.group];
         let reader = &timeline.reader;
         let Some(item) = reader.item(&message.header.id)? else { return Ok(None) };
-        if reader
-            .current(&item)?
-            .is_none_or(|current| must_be_current && current.header.id != message.header.id)
+        // The edit of a quiet message is in the index.
+        if item.is_quiet
+            || self.invited_after(&item.group)?.is_some_and(|last| item.order.1 > last)
+            || reader
+                .current(&item)?
+                .is_none_or(|current| must_be_current && current.header.id != message.header.id)
         {
             return Ok(None);
         }
@@ -137,7 +138,7 @@ impl App {
         let mut found = self.client().write_timeline(|db| {
             let (mut timelines, mut unread) = (Timelines::new(self, db), Vec::new());
             for group in unread::unnotified_groups(db)? {
-                if timelines.of(&group)?.is_some() {
+                if timelines.invited_after(&group)?.is_none() {
                     unread.extend(unread::take_unnotified(db, &group, MAX_NOTIFICATIONS)?);
                 }
             }

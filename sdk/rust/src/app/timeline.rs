@@ -186,7 +186,7 @@ impl<'a> Timeline<'a> {
         let rows = &self.reader.rows;
         let all =
             rows.groups.iter().map(|group| unread::first(rows.db, group)).collect::<Result<Vec<_>, _>>()?;
-        Ok(all.into_iter().flatten().min_by_key(|message| message.time_ms))
+        Ok(all.into_iter().flatten().min_by_key(Message::merge_key))
     }
 
     fn is_trimmed(&self) -> Result<bool, StoreError> {
@@ -288,14 +288,18 @@ impl Group {
         let changed = client.write_timeline(|db| {
             let reader = Reader::new(db, &self.id, client.timelines().service_now_ms())?;
             let last = up_to.map(|id| reader.item(&id)?.ok_or_else(unknown_message)).transpose()?;
-            let mut changed = Vec::new();
+            let (mut changed, mut is_behind) = (Vec::new(), false);
             for group in &reader.rows.groups {
-                let (order, until_ms) = match &last {
-                    None => (END, u64::MAX),
-                    Some(message) if message.group == *group => (message.order, u64::MAX),
-                    Some(message) => (END, message.time_ms),
+                let (order, until) = match &last {
+                    None => (END, i64::MAX),
+                    Some(message) if message.group == *group => {
+                        is_behind = true;
+                        (message.order, i64::MAX)
+                    }
+                    // Among items of the same millisecond, the order of the groups decides.
+                    Some(message) => (END, message.merge_key() - i64::from(is_behind)),
                 };
-                if unread::mark_read(db, group, order, until_ms)? {
+                if unread::mark_read(db, group, order, until)? {
                     changed.push(group.clone());
                 }
             }

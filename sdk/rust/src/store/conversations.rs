@@ -20,13 +20,13 @@ pub(crate) struct Summary {
     pub(crate) is_trimmed: bool,
     /// The user has not accepted the invitation.
     pub(crate) is_invitation: bool,
-    /// This device had messages of the group when it was last invited.
-    pub(crate) has_earlier_history: bool,
+    /// The number of the last message that this device had when it was last invited, or 0.
+    pub(crate) stay_seq: i64,
 }
 
 pub(crate) fn read(db: &Connection, group: &AnyGroupId) -> Result<Summary, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT since_ms, peer, pair, archived_kind, archived_name, is_trimmed, is_invitation, stay_seq > 0 FROM conversations WHERE group_id = ?1",
+        "SELECT since_ms, peer, pair, archived_kind, archived_name, is_trimmed, is_invitation, stay_seq FROM conversations WHERE group_id = ?1",
     )?;
     let summary = query.query_row([group.key()], |row| {
         let pair =
@@ -38,7 +38,7 @@ pub(crate) fn read(db: &Connection, group: &AnyGroupId) -> Result<Summary, Store
             known_name: row.get(4)?,
             is_trimmed: row.get(5)?,
             is_invitation: row.get(6)?,
-            has_earlier_history: row.get(7)?,
+            stay_seq: row.get(7)?,
         })
     });
     Ok(summary.optional()?.unwrap_or_default())

@@ -137,7 +137,8 @@ fn supersede(db: &Connection, edits: &[Message]) -> Result<(), StoreError> {
 
 /// Erases a message with its edits, its reactions, and their edits.
 pub(super) fn erase_with_related(rows: &Rows<'_>, message: &Message, why: Erased) -> Result<(), StoreError> {
-    if message.end().is_none() {
+    // The placeholder of a deleted message expires, too.
+    if message.end().is_none_or(|end| (end, why) == (Erased::Deleted, Erased::Expired)) {
         erase(rows.db, message, why)?;
     }
     related(rows, message)?.iter().try_for_each(|related| erase(rows.db, related, why))
@@ -153,11 +154,11 @@ pub(super) fn related(rows: &Rows<'_>, message: &Message) -> Result<Vec<Message>
     Ok(all)
 }
 
-/// A superseded message stays unread, and still expires. An own one keeps its body while it has to be sent again.
+/// A superseded message stays unread. It still expires, like a deleted one. An own one keeps its body while it has to be sent again.
 fn erase(db: &Connection, message: &Message, why: Erased) -> Result<(), StoreError> {
     let mut update = db.prepare_cached(
         "UPDATE messages SET body = x'', erased = ?3, search_id = 0, resend = 0, is_unread = iif(?3 = 3, is_unread, 0),
-             expires_ms = iif(?3 = 3 AND kind != 3, expires_ms, NULL)
+             expires_ms = iif((?3 = 3 AND kind != 3) OR (?3 = 1 AND kind <= 1), expires_ms, NULL)
          WHERE group_id = ?1 AND seq = ?2 AND NOT (?3 = 3 AND resend) RETURNING log_seq",
     )?;
     let values = params![message.group.key(), message.order.1, why as u8];

@@ -7,7 +7,7 @@ use super::{
     admins,
     bounds::Class,
     changes, outbox,
-    rows::{self, Rows},
+    rows::{self, MERGE_KEY, Rows},
     timeline::{self, clamp},
 };
 use crate::{
@@ -43,7 +43,7 @@ impl Direction {
 #[derive(Clone, Copy)]
 pub(crate) struct Range<'a> {
     pub(crate) direction: Direction,
-    /// They lie beyond this place, and beyond this time.
+    /// They lie beyond this place, and beyond this [merge key](Message::merge_key).
     pub(crate) from: (i64, i64),
     pub(crate) from_ms: i64,
     /// Only the replies in this thread.
@@ -178,7 +178,8 @@ impl<'a> Reader<'a> {
                     // Among items of the same millisecond, the order of the groups decides.
                     let step = if direction == Direction::Older { 1 } else { -1 };
                     Range {
-                        from_ms: clamp(anchor.time_ms)
+                        from_ms: anchor
+                            .merge_key()
                             .saturating_add(step * i64::from(direction.is_beyond(Some(part), own))),
                         ..range
                     }
@@ -187,8 +188,10 @@ impl<'a> Reader<'a> {
             lists.push(self.page_of(group, &range)?.into_iter().peekable());
         }
         let nearest = || {
-            let heads =
-                lists.iter_mut().enumerate().filter_map(|(part, list)| Some((list.peek()?.time_ms, part)));
+            let heads = lists
+                .iter_mut()
+                .enumerate()
+                .filter_map(|(part, list)| Some((list.peek()?.merge_key(), part)));
             let (_, part) = if direction == Direction::Older { heads.max() } else { heads.min() }?;
             lists[part].next()
         };
@@ -204,7 +207,7 @@ impl<'a> Reader<'a> {
         };
         let which = format!(
             "INDEXED BY {index} WHERE group_id = ?1 AND class = ?2 AND {in_thread} AND (position, seq) {beyond} (?3, ?4)
-             AND coalesce(accepted_ms, stored_ms) {beyond} ?5 AND coalesce(expires_ms, -1) NOT BETWEEN 0 AND ?6
+             AND {MERGE_KEY} {beyond} ?5 AND coalesce(expires_ms, -1) NOT BETWEEN 0 AND ?6
              ORDER BY position {order}, seq {order} LIMIT ?8"
         );
         let is_in_range = |message: &&Message| {
@@ -213,7 +216,7 @@ impl<'a> Reader<'a> {
                 && !self.has_expired(message)
                 && range.includes(message)
                 && range.direction.is_beyond(message.order, range.from)
-                && range.direction.is_beyond(clamp(message.time_ms), range.from_ms)
+                && range.direction.is_beyond(message.merge_key(), range.from_ms)
         };
         let mut page: Vec<_> = self.unsent.iter().filter(is_in_range).cloned().collect();
         for class in [Class::Item].into_iter().chain(range.with_quiet.then_some(Class::QuietItem)) {
@@ -299,14 +302,18 @@ impl<'a> Reader<'a> {
     pub(crate) fn count_thread(&self, root: &MessageId) -> Result<u32, StoreError> {
         let mut query = self.rows.db.prepare_cached(
             "SELECT count(*) FROM (SELECT 1 FROM messages INDEXED BY messages_by_thread
-             WHERE group_id = ?1 AND thread = ?2 AND class <= 1 AND erased != 1 LIMIT ?3)",
+             WHERE group_id = ?1 AND thread = ?2 AND class <= 1 AND erased != 1 AND coalesce(expires_ms, -1) NOT BETWEEN 0 AND ?4 LIMIT ?3)",
         )?;
-        let mut count =
-            self.unsent.iter().filter(|message| message.header.thread.as_deref() == Some(&root.0)).count()
-                as u32;
+        let mut count = self
+            .unsent
+            .iter()
+            .filter(|message| message.header.thread.as_deref() == Some(&root.0) && !self.has_expired(message))
+            .count() as u32;
         for group in &self.rows.groups {
             count += query
-                .query_row(params![group.key(), root.0, MAX_THREAD_COUNT], |row| row.get::<_, u32>(0))?;
+                .query_row(params![group.key(), root.0, MAX_THREAD_COUNT, clamp(self.now_ms)], |row| {
+                    row.get::<_, u32>(0)
+                })?;
         }
         Ok(count.min(MAX_THREAD_COUNT))
     }

@@ -48,6 +48,9 @@ fn query(db: &Connection, body: &str, which: &str, params: impl Params) -> Resul
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
+/// [`Message::merge_key`] of a row.
+pub(super) const MERGE_KEY: &str = "(coalesce(accepted_ms, stored_ms) + ((place = 1) << 50))";
+
 /// The messages that a clause selects, without their bodies.
 pub(super) fn select(db: &Connection, which: &str, params: impl Params) -> Result<Vec<Message>, StoreError> {
     query(db, "x''", which, params)

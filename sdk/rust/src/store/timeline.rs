@@ -117,9 +117,13 @@ pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> R
             [0; 32],
         )?;
     }
+    // An archive may have brought the first copy of what a member now replays.
+    let is_replay = known.as_ref().map_or(Ok(false), |known| {
+        Ok::<_, StoreError>(known.order.1 >= 0 || (known.order.0 < new.position && is_placed(db, known)?))
+    })?;
     let is_new = match (&known, new.imported) {
         (Some(known), Some(imported)) => return merge_imported(&rows, known, imported).map(|()| false),
-        (Some(known), None) if known.order.1 >= 0 || new.is_void => {
+        (Some(known), None) if is_replay || new.is_void => {
             let copy = Header {
                 kind: Kind::Ignored,
                 target: Some(Reference::to(known.header.id)),
@@ -130,10 +134,12 @@ pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> R
             false
         }
         (known, imported) => {
+            let mut was_notified = false;
             if let Some(imported_earlier) = known {
-                db.execute(
-                    "DELETE FROM messages WHERE group_id = ?1 AND seq = ?2",
+                was_notified = db.query_row(
+                    "DELETE FROM messages WHERE group_id = ?1 AND seq = ?2 RETURNING is_unread = 2",
                     params![group.key(), imported_earlier.order.1],
+                    |row| row.get(0),
                 )?;
             }
             let ignored = Header { kind: Kind::Ignored, ..Header::plain(new.header.id) };
@@ -142,6 +148,11 @@ pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> R
                 imported.or(known.as_ref()),
             );
             write(&rows, group, new, header, known.and_then(|known| known.erased), known)?;
+            if was_notified {
+                let update =
+                    "UPDATE messages SET is_unread = 2 WHERE group_id = ?1 AND seq = ?2 AND is_unread";
+                db.execute(update, params![group.key(), new.number])?;
+            }
             true
         }
     };
@@ -194,7 +205,7 @@ fn write(
         header.kind as u8,
         resolve(header.target)?,
         header.thread,
-        expires_ms.filter(|_| is_there),
+        expires_ms.filter(|_| is_there || (erased == Some(Erased::Deleted) && header.kind.is_item())),
         erased.map_or(0, |erased| erased as u8),
         match (new.imported, group) {
             (_, AnyGroupId::Dimls(_)) => Some(false),
@@ -204,7 +215,7 @@ fn write(
         },
         new.is_quiet,
         is_unread,
-        now_ms(),
+        new.imported.map_or_else(now_ms, |imported| clamp(imported.time_ms)),
         header.version,
         resolve(header.reply_to.filter(|_| erased == Some(Erased::Superseded)))?,
         new.stream_seq,
@@ -220,10 +231,23 @@ fn write(
     Ok(())
 }
 
-/// The other device may know of a deletion from before this one had joined, or the final place of a message that was provisional.
+/// Whether a message has its position from the log. One that was provisional when it was exported has not.
+fn is_placed(db: &Connection, message: &Message) -> Result<bool, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT 1 FROM messages WHERE group_id = ?1 AND seq = ?2 AND accepted_ms IS NOT NULL",
+    )?;
+    Ok(matches!(message.group, AnyGroupId::Logged(_))
+        && query.exists(params![message.group.key(), message.order.1])?)
+}
+
+/// The other device may know of a deletion from before this one had joined, the final place of a message that was provisional, or the first
+/// place of one that was replayed.
 fn merge_imported(rows: &Rows<'_>, known: &Message, imported: &Message) -> Result<(), StoreError> {
-    if known.order.1 < 0 && matches!(known.group, AnyGroupId::Logged(_)) && imported.is_final() {
+    let is_better =
+        if is_placed(rows.db, known)? { imported.order.0 < known.order.0 } else { known.order.1 < 0 };
+    if is_better && matches!(known.group, AnyGroupId::Logged(_)) && imported.is_final() {
         effects::update(rows.db, known, "position = ?3", imported.order.0)?;
+        effects::update(rows.db, known, "accepted_ms = ?3", clamp(imported.time_ms))?;
     }
     if known.is_unread && !imported.is_unread {
         effects::update(rows.db, known, "is_unread = ?3", 0)?;
@@ -353,18 +377,33 @@ pub(crate) fn set_clock_offset_ms(db: &Connection, offset_ms: i64) -> Result<Vec
     Ok(query.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?)
 }
 
-/// Deletes what has arrived in a group since this device was last invited to it. Returns whether there was anything.
+/// Deletes what has arrived in a group since this device was last invited to it. Returns whether there was anything. The edit of an earlier
+/// message stays, because it has that message's only text.
 pub(crate) fn forget_stay(db: &Connection, group: &AnyGroupId) -> Result<bool, StoreError> {
-    let mut deleted = 0;
-    for (table, column, limit) in [("messages", "seq", "stay_seq"), ("changes", "position", "stay_position")]
-    {
-        let limit = format!("coalesce((SELECT {limit} FROM conversations WHERE group_id = ?1), 0)");
-        deleted += db.execute(
-            &format!("DELETE FROM {table} WHERE group_id = ?1 AND {column} > {limit}"),
+    let since = |column, limit| {
+        format!(
+            "WHERE group_id = ?1 AND {column} > coalesce((SELECT {limit} FROM conversations WHERE group_id = ?1), 0)"
+        )
+    };
+    let (messages, changes) = (since("seq", "stay_seq"), since("position", "stay_position"));
+    let mut deleted = db.execute(&format!("DELETE FROM changes {changes}"), [group.key()])?
+        + db.execute(
+            &format!("DELETE FROM messages {messages} AND (kind != 3 OR NOT is_attached)"),
             [group.key()],
         )?;
+    let rows = Rows::of(db, group)?;
+    for edit in rows::select(db, &messages, [group.key()])? {
+        if edit.header.target_id().map(|target| rows.find(&target)).transpose()?.flatten().is_none() {
+            deleted += db.execute(
+                "DELETE FROM messages WHERE group_id = ?1 AND seq = ?2",
+                params![group.key(), edit.order.1],
+            )?;
+        }
     }
-    if deleted > 0 { count_erasure(db).map(|()| true) } else { Ok(false) }
+    if deleted > 0 {
+        count_erasure(db)?;
+    }
+    Ok(deleted > 0)
 }
 
 /// Deletes a group's timeline.

@@ -5,7 +5,11 @@
 use rusqlite::{Connection, params};
 use sha2::{Digest, Sha256};
 
-use super::{conversations, rows, timeline::clamp};
+use super::{
+    conversations,
+    rows::{self, MERGE_KEY},
+    timeline::{self, clamp},
+};
 use crate::{
     content::room_uri,
     limits::MAX_UNREAD_COUNT,
@@ -75,23 +79,23 @@ fn clear(
     db: &Connection,
     group: &AnyGroupId,
     (position, seq): (i64, i64),
-    until_ms: u64,
+    until: i64,
 ) -> Result<bool, StoreError> {
-    let mut update = db.prepare_cached(
+    let mut update = db.prepare_cached(&format!(
         "UPDATE messages INDEXED BY unread_messages SET is_unread = 0
-         WHERE group_id = ?1 AND is_unread AND (position, seq) <= (?2, ?3) AND coalesce(accepted_ms, stored_ms) <= ?4",
-    )?;
-    Ok(update.execute(params![group.key(), position, seq, clamp(until_ms)])? > 0)
+         WHERE group_id = ?1 AND is_unread AND (position, seq) <= (?2, ?3) AND {MERGE_KEY} <= ?4"
+    ))?;
+    Ok(update.execute(params![group.key(), position, seq, until])? > 0)
 }
 
-/// Marks the messages up to a place and a time as read on this device. Returns whether any was unread.
+/// Marks the messages up to a place and a [merge key](Message::merge_key) as read on this device. Returns whether any was unread.
 pub(crate) fn mark_read(
     db: &Connection,
     group: &AnyGroupId,
     order: (i64, i64),
-    until_ms: u64,
+    until: i64,
 ) -> Result<bool, StoreError> {
-    let has_changed = clear(db, group, order, until_ms)?;
+    let has_changed = clear(db, group, order, until)?;
     if has_changed {
         conversations::set_unshared(db, group, true)?;
     }
@@ -103,7 +107,7 @@ pub(super) fn read_up_to(db: &Connection, group: &AnyGroupId, id: &MessageId) ->
     let found = rows::find(db, group, id)?.filter(Message::is_final);
     let update = "UPDATE conversations SET read_id = ?2 WHERE group_id = ?1 AND read_id IS NOT ?2";
     db.prepare_cached(update)?.execute(params![group.key(), found.is_none().then_some(id.0)])?;
-    found.map_or(Ok(false), |message| clear(db, group, message.order, u64::MAX))
+    found.map_or(Ok(false), |message| clear(db, group, message.order, i64::MAX))
 }
 
 /// Whether the person has read a message of a DiMLS stream that arrives here only now.
@@ -163,7 +167,8 @@ pub(crate) fn apply(db: &Connection, positions: &[&Position]) -> Result<Vec<AnyG
     Ok(changed)
 }
 
-/// How far this device has read a group, and whether provisional messages follow, which may move that.
+/// How far this device has read a group, and whether that may move without the user: when the log places a provisional message, or when
+/// the first unread one goes and read ones follow it.
 pub(crate) fn positions(db: &Connection, group: &AnyGroupId) -> Result<(Vec<Position>, bool), StoreError> {
     let end = first(db, group)?.map_or((i64::MAX, i64::MAX), |unread| unread.order);
     if let AnyGroupId::Dimls(_) = group {
@@ -186,7 +191,13 @@ pub(crate) fn positions(db: &Connection, group: &AnyGroupId) -> Result<(Vec<Posi
         let which = "INDEXED BY messages_by_class WHERE group_id = ?1 AND class = 0 AND (position, seq) < (?2, ?3) ORDER BY position DESC, seq DESC LIMIT 1";
         Ok::<_, StoreError>(rows::select(db, which, params![group.key(), position, seq])?.pop())
     };
-    let may_move = last_before((i64::MAX, i64::MAX))?.is_some_and(|last| !last.is_final());
+    let which = "INDEXED BY messages_by_class WHERE group_id = ?1 AND class = 0 AND (position, seq) > (?2, ?3) ORDER BY position, seq LIMIT ?4";
+    let (behind, me) = (
+        rows::select(db, which, params![group.key(), end.0, end.1, MAX_UNREAD_COUNT])?,
+        timeline::own_id(db)?,
+    );
+    let may_move = last_before((i64::MAX, i64::MAX))?.is_some_and(|last| !last.is_final())
+        || behind.iter().any(|message| !message.is_unread && message.end().is_none() && !message.is_by(&me));
     let Some(last) = last_before(end.min((i64::MAX, 0)))? else { return Ok((Vec::new(), may_move)) };
     // The id that older versions know, too.
     let id = rows::Rows::of(db, group)?.reference_to(&last)?.id;

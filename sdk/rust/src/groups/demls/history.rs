@@ -163,7 +163,10 @@ impl BranchWork<'_> {
         let is_in_log = |node: &&KnownEntry| node.verdict.is_some_and(|verdict| !verdict.dead);
         let fork = self.line(&made.parent).find_map(|state| self.nodes.get(&state).filter(is_in_log));
         let is_out = |head: Roster| !head.ids().contains(author.as_bytes());
-        Ok(fork.is_none_or(|fork| fork.epoch < removed_in)
-            && self.roster(Some(self.record.state_id()))?.is_some_and(is_out))
+        match fork {
+            // A new invitation since then changes nothing: the sender has read its removal, and shows the message as failed.
+            Some(fork) => Ok(fork.epoch < removed_in),
+            None => Ok(self.roster(Some(self.record.state_id()))?.is_some_and(is_out)),
+        }
     }
 }

@@ -153,6 +153,16 @@ impl Message {
         self.stage == Stage::Final
     }
 
+    /// Orders the items of several groups: by time, but provisional ones follow all final ones, and the outbox follows those.
+    pub(crate) fn merge_key(&self) -> i64 {
+        let rank = match self.stage {
+            Stage::Final => 0,
+            Stage::Provisional => 1,
+            Stage::Outbox { .. } | Stage::Failed { .. } => 2,
+        };
+        i64::try_from(self.time_ms).unwrap_or(i64::MAX).saturating_add(rank << 50)
+    }
+
     /// Whether only this device has it, in its outbox or as a failure.
     pub(crate) fn is_unsent(&self) -> bool {
         matches!(self.stage, Stage::Outbox { .. } | Stage::Failed { .. })
