@@ -40,8 +40,10 @@ pub(crate) const OFFLINE_CHANGES: u32 = 9;
 pub(crate) const CELLS: u32 = 10;
 /// A removal on a losing branch is owed only if the roles at the head permit it.
 pub(crate) const PERMITTED_REMOVALS: u32 = 11;
-/// A winning branch does not invite the clients whose addition the directory has refuted.
+/// A winning branch does not invite the clients whose addition the directory has refuted, or that the report leaves without a stamp.
 pub(crate) const REFUTED_INVITATIONS: u32 = 11;
+/// A reported proposal to leave does not end a stay that began after its epoch.
+pub(crate) const STALE_PROPOSALS: u32 = 11;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

@@ -17,6 +17,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
+    fitting::{FRAMING_BYTES, divide},
     group::Group,
     path::Paths,
     reporting::unexpected,
@@ -30,9 +31,6 @@ use crate::{
     limits::{COMMAND_BYTES_MAX, PART_BYTES_MIN, PART_TIME, REPORT_PAUSE},
     metrics,
 };
-
-/// The most that tags and lengths grow by when an entry gets one more field, in bytes.
-const FRAMING_BYTES: usize = 32;
 
 /// Runs for as long as the group is held.
 pub(super) async fn drain(
@@ -142,9 +140,9 @@ impl Lane<'_> {
             }
         }
         let Some(next) = next else { return self.report_nothing().await };
-        let (bytes, command) = (part.bytes(), self.judged_command(part.into_entries(), is_all).await?);
+        let (bytes, commands) = (part.bytes(), self.judged_commands(part.into_entries(), is_all).await?);
         let turn = self.uplink().map(|uplink| uplink.outbound.out_of_turn());
-        self.send(&command).await?;
+        self.send_all(&commands).await?;
         if let Some(turn) = turn {
             turn.answered(bytes);
         }
@@ -195,17 +193,19 @@ impl Lane<'_> {
             }
         };
         let bytes = part.bytes();
-        let command = self.judged_command(part.into_entries(), is_all).await?;
+        let commands = self.judged_commands(part.into_entries(), is_all).await?;
         match turn {
             Some(turn) if bytes == 0 => turn.unused(),
             None if bytes == 0 => {}
             Some(turn) if bytes > max_bytes + PART_BYTES_MIN => {
                 turn.unused();
-                self.paths.cluster.router.stage(self.group.shard, &command).await?;
-                self.send(&command).await?;
+                for command in &commands {
+                    self.paths.cluster.router.stage(self.group.shard, command).await?;
+                    self.send(command).await?;
+                }
             }
             turn => {
-                self.send(&command).await?;
+                self.send_all(&commands).await?;
                 turn.into_iter().for_each(|turn| turn.answered(bytes));
             }
         }
@@ -258,29 +258,33 @@ impl Lane<'_> {
         is_waiting.then_some(since + wait)
     }
 
-    /// A report whose handshakes say what they change about the membership.
-    async fn judged_command(
+    /// The reports of a part, whose handshakes say what they change about the membership. There are several if that does not fit into one.
+    async fn judged_commands(
         &self,
         entries: Vec<BranchEntry>,
         complete: bool,
-    ) -> Result<wire::Command, GatewayError> {
-        let mut changes = Vec::new();
-        for entry in &entries {
-            changes.push(self.group.reported_facts(self.directory, entry).await?);
+    ) -> Result<Vec<wire::Command>, GatewayError> {
+        let mut judged = Vec::new();
+        for entry in entries {
+            let facts = self.group.reported_facts(self.directory, &entry).await?;
+            judged.push((entry, facts));
         }
-        let mut command = self.command(entries, complete);
-        let mut room = COMMAND_BYTES_MAX.saturating_sub(command.encoded_len());
-        if let Some(command::Command::ReportBranches(report)) = &mut command.command {
-            for (entry, change) in report.entries.iter_mut().zip(changes) {
-                // An accepted entry must reach the log. Without its change, its leaves are judged by their keys, and its removals need an admin.
-                let bytes = change.encoded_len();
-                if let Some(left) = room.checked_sub(bytes + FRAMING_BYTES).filter(|_| bytes > 0) {
+        let header = self.command(Vec::new(), true).encoded_len() + FRAMING_BYTES;
+        let reports = divide(judged, COMMAND_BYTES_MAX.saturating_sub(header));
+        let (count, mut commands) = (reports.len(), Vec::new());
+        for report in reports {
+            let (entries, changes): (Vec<_>, Vec<_>) = report.into_iter().unzip();
+            let mut command = self.command(entries, complete && commands.len() + 1 == count);
+            if let Some(command::Command::ReportBranches(report)) = &mut command.command {
+                let entries = report.entries.iter_mut().zip(changes);
+                for (entry, change) in entries.filter(|(_, change)| change.encoded_len() > 0) {
                     let facts = entry.facts.get_or_insert_default();
-                    (room, facts.membership, facts.removals) = (left, change.membership, change.removals);
+                    (facts.membership, facts.removals) = (change.membership, change.removals);
                 }
             }
+            commands.push(command);
         }
-        Ok(command)
+        Ok(commands)
     }
 
     fn command(&self, entries: Vec<BranchEntry>, complete: bool) -> wire::Command {
@@ -296,6 +300,13 @@ impl Lane<'_> {
             report.site = self.status.for_cluster().filter(|_| !is_large);
         }
         command
+    }
+
+    async fn send_all(&self, commands: &[wire::Command]) -> Result<(), GatewayError> {
+        for command in commands {
+            self.send(command).await?;
+        }
+        Ok(())
     }
 
     async fn send(&self, command: &wire::Command) -> Result<(), GatewayError> {

@@ -9,6 +9,7 @@ mod branch;
 mod budget;
 mod decisions;
 mod drain;
+mod fitting;
 mod group;
 mod leaving;
 mod log;
@@ -32,6 +33,7 @@ mod welcomes;
 
 pub(crate) use branch::PlacedEntry;
 pub(crate) use decisions::{Destination, Submitting};
+pub(crate) use fitting::check_reportable;
 pub use group::{Group, GroupError, RetentionConfig};
 pub(crate) use leaving::Watching;
 pub(crate) use log::read as read_log;

@@ -8,14 +8,19 @@ use std::{collections::BTreeMap, sync::Arc};
 use concordat_proto::{convert, log::v1 as pb};
 use group_log::{
     ClientId, Content, EntryKind, StateId, View,
-    fork::{BranchEntry, ForkView, LeafId},
+    fork::{BranchEntry, ForkView, LeafId, Recorded},
     membership::{
-        Accounts, Change, Denial, Doors, Event, Evidence, Handshake, LostRemovals, NoAccounts, Recipient,
-        Route, Stamp, State, Stay, Tree,
+        Accounts, Change, Denial, Doors, Effect, Event, Evidence, Handshake, LostRemovals, NoAccounts,
+        Origin, Recipient, Route, Stamp, State, Stay, Tree,
     },
 };
 
-use super::{Looked, group::Group, store::StoreError};
+use super::{
+    Looked,
+    fitting::without_stamped_leaves,
+    group::Group,
+    store::{StoreError, stamp_of},
+};
 use crate::{
     directory::{Directory, Reach},
     error::GatewayError,
@@ -58,7 +63,7 @@ impl Group {
                     let stay = known.copied().unwrap_or(Stay { epoch, order: *index });
                     Some(Stamp { generation: None, stay, mark: None })
                 }
-                _ => stamps.of(*index, leaf.client.as_ref()),
+                _ => stamp_of(&stamps, *index, leaf.client.as_ref()),
             };
         }
         let mut state = State::with_members(epoch, members);
@@ -123,8 +128,15 @@ impl Group {
         if entry.content.kind() == EntryKind::Application || only_renews_keys || !is_needed {
             return Ok(facts);
         }
+        // Until the directory has answered, the commit lets nobody in.
+        let adds_leaves = !entry.facts.adds.is_empty();
+        let invites = matches!(&entry.content, Content::Commit(commit) if !commit.recipients.is_empty());
+        facts.membership = ((adds_leaves || invites) && directory.is_some()).then(without_stamped_leaves);
         // It was accepted, so it is reported also if its state is gone by now.
         let Ok((entry, looked)) = self.look(entry.clone()).await else { return Ok(facts) };
+        if self.is_proposal_of_former_leaf(&entry, &looked)? {
+            return Ok(facts);
+        }
         let Some((state, handshake)) = self.handshake((&entry, &looked), Route::Recorded).await? else {
             return Ok(facts);
         };
@@ -138,11 +150,33 @@ impl Group {
             };
             facts.removals = removals.as_ref().map(convert::removals_out).map(Box::new);
         }
-        if let Some(directory) = directory {
-            let delta = directory.decide(Reach::Ask, &state, &Event::Handshake(handshake)).await?;
-            facts.membership = delta.ok().and_then(|delta| convert::change_out(&delta.change)).map(Box::new);
+        if let Some(directory) = directory
+            && let Ok(delta) = directory.decide(Reach::Ask, &state, &Event::Handshake(handshake)).await?
+        {
+            let change = convert::change_out(&delta.change).map(Box::new);
+            if delta.change.has_stamps {
+                // It is empty if the new leaves name no client.
+                facts.membership = change.or(facts.membership);
+            } else if !adds_leaves {
+                facts.membership = change;
+            }
         }
         Ok(facts)
+    }
+
+    /// Whether the log has removed the leaf that signed a proposal in one of the log's states. Any member can upload a copy of such a
+    /// proposal, and it says nothing about the leaves that its author has now.
+    fn is_proposal_of_former_leaf(&self, entry: &BranchEntry, looked: &Looked) -> Result<bool, StoreError> {
+        let Some(Evidence::Verified(Effect { origin: Origin::Leaf(index), .. })) = &looked.evidence else {
+            return Ok(false);
+        };
+        if entry.is_commit()
+            || !matches!(self.rows.recorded(&entry.parent.into())?, Some(Recorded::Canonical { .. }))
+        {
+            return Ok(false);
+        }
+        let leaf = self.rows.leaves(&entry.parent)?.and_then(|leaves| leaves.get(*index));
+        leaf.map_or(Ok(false), |leaf| Ok(!self.rows.is_member(&leaf)?))
     }
 
     /// Overrules a commit whose branch has lost already, if the roles at the head of this copy do not permit its removals. The cluster

@@ -33,6 +33,7 @@ mod subscribe;
 mod successor;
 mod support;
 mod tokens;
+mod uploads;
 mod validation;
 mod voids;
 mod wakeups;

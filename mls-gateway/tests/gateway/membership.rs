@@ -27,30 +27,31 @@ fn denied<T: Debug>(answer: Result<T, Status>) {
 }
 
 /// A device with its MLS state.
-struct User {
-    device: Device,
-    member: Member,
+pub struct User {
+    pub device: Device,
+    pub member: Member,
 }
 
 impl User {
-    fn leaf(&self) -> u32 {
+    pub fn leaf(&self) -> u32 {
         self.member.group().own_leaf_index().u32()
     }
 }
 
-struct Group {
-    gateway: Gateway,
+pub struct Group {
+    pub gateway: Gateway,
     kind: GroupKind,
-    state: Bytes,
-    _parts: (RealCluster, TempDir),
+    pub state: Bytes,
+    pub cluster: RealCluster,
+    _disk: TempDir,
 }
 
 impl Group {
     /// The group of the first of these devices, which has added the others.
-    async fn of<const N: usize>(kind: GroupKind, ids: [&'static str; N]) -> (Self, [User; N]) {
+    pub async fn of<const N: usize>(kind: GroupKind, ids: [&'static str; N]) -> (Self, [User; N]) {
         let (cluster, disk) = (RealCluster::start().await, TempDir::new().unwrap());
         let gateway = GatewayBuilder::new(&cluster.addresses()).await.demls(disk.path()).start().await;
-        let mut group = Group { gateway, kind, state: Bytes::new(), _parts: (cluster, disk) };
+        let mut group = Group { gateway, kind, state: Bytes::new(), cluster, _disk: disk };
         let mut users = Vec::new();
         for id in ids {
             users.push(group.sign_in(Device::new(id)).await);
@@ -77,7 +78,7 @@ impl Group {
         (group, users.try_into().ok().unwrap())
     }
 
-    async fn sign_in(&self, device: Device) -> User {
+    pub async fn sign_in(&self, device: Device) -> User {
         User { member: device.register(&self.gateway).await, device }
     }
 
@@ -88,14 +89,19 @@ impl Group {
         self.sign_in(device()).await
     }
 
-    async fn submit(&self, by: &User, request: &SubmitRequest) -> Result<Outcome, Status> {
+    pub async fn submit(&self, by: &User, request: &SubmitRequest) -> Result<Outcome, Status> {
         let dmls_epoch = if self.kind == GroupKind::Demls { &[32; 33][..] } else { &[] };
         let message = [&request.message[..], dmls_epoch].concat().into();
         let request = SubmitRequest { message, parent_state_id: self.state.clone(), ..request.clone() };
         outcome(by.device.calls(&self.gateway).submit(request).await)
     }
 
-    async fn commit(&mut self, by: &mut User, commit: &SubmitRequest, others: &mut [&mut User]) -> Accepted {
+    pub async fn commit(
+        &mut self,
+        by: &mut User,
+        commit: &SubmitRequest,
+        others: &mut [&mut User],
+    ) -> Accepted {
         let accepted = accepted(self.submit(by, commit).await.unwrap());
         self.state = accepted.state_id.clone();
         by.member.merge_if_pending();
@@ -109,7 +115,7 @@ impl Group {
     }
 
     /// Waits until exactly these leaves are due.
-    async fn until_due(&self, by: &User, leaves: &[u32]) {
+    pub async fn until_due(&self, by: &User, leaves: &[u32]) {
         until("the due leaves", async || {
             let request = pb::ListGoneMembersRequest { group_id: GROUP, ..Default::default() };
             let due = by.device.people(&self.gateway).list_gone_members(request).await.unwrap().into_inner();
@@ -118,7 +124,7 @@ impl Group {
         .await;
     }
 
-    async fn place_of(&self, by: &User) -> Option<OwnGroup> {
+    pub async fn place_of(&self, by: &User) -> Option<OwnGroup> {
         let answer =
             by.device.people(&self.gateway).list_own_groups(pb::ListOwnGroupsRequest::default()).await;
         answer.unwrap().into_inner().groups.pop()

@@ -89,20 +89,24 @@ impl Change {
         Change { departed: self.departed, ..Change::default() }
     }
 
-    /// Returns those `recipients` of a reported commit's Welcome who must not get it: their leaves are [refuted](refuted_clients), or the
-    /// commit lists them as departed. A recipient who is listed as [lost](Departure::Lost) has only blocked the author, and may be a
-    /// participant already, so that departure is taken out of the change.
+    /// Returns those `recipients` of a reported commit's Welcome who must not get it.
+    ///
+    /// With stamps, a recipient needs a new leaf whose stamp is not [unproven](Mark::Unproven). Without stamps, the recipients who have blocked
+    /// the author are listed as [lost](Departure::Lost). They may be participants already, so that departure is taken out of the change.
     pub fn withhold_invitations<'a>(
         &mut self,
         recipients: impl IntoIterator<Item = &'a ClientId>,
     ) -> BTreeSet<ClientId> {
-        let refuted = refuted_clients(self.entered.values());
-        let is_withheld = |to: &&ClientId| refuted.contains(to) || self.departed.contains_key(&to.person());
+        let accepted = self.entered.values().filter(|of| of.stamp.mark != Some(Mark::Unproven));
+        let accepted: BTreeSet<&ClientId> = accepted.map(|of| &of.client).collect();
+        let is_withheld = |to: &&ClientId| {
+            (self.has_stamps && !accepted.contains(to)) || self.departed.contains_key(&to.person())
+        };
         let withheld: BTreeSet<ClientId> = recipients.into_iter().filter(is_withheld).cloned().collect();
-        // With stamps, a block shows as a refuted leaf, and a departure is a real one.
-        let unstamped = withheld.iter().filter(|to| !refuted.contains(to));
-        let people: BTreeSet<ClientId> = unstamped.map(ClientId::person).collect();
-        self.departed.retain(|person, why| *why != Departure::Lost || !people.contains(person));
+        if !self.has_stamps {
+            let people: BTreeSet<ClientId> = withheld.iter().map(ClientId::person).collect();
+            self.departed.retain(|person, why| *why != Departure::Lost || !people.contains(person));
+        }
         withheld
     }
 

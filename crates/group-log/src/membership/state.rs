@@ -45,8 +45,8 @@ impl Mark {
 /// The service's record of a leaf. It survives key updates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// The device's generation when the leaf was added. `None` if the directory was not queried at that time;
-    /// the leaf's key then decides.
+    /// The device's generation when the leaf was added. `None` if nothing proved that the leaf is the device's,
+    /// because the directory was not queried or had no such account. The leaf's key then decides.
     pub generation: Option<u64>,
     /// When the leaf's owner joined the group.
     pub stay: Stay,

@@ -84,7 +84,8 @@ pub(super) fn create(judge: &Judge<'_>, create: &Create) -> Result<Delta, Refusa
     }
     if !judge.state.members.is_empty() {
         check_successor(judge, create, &members)?;
-        if judge.state.handshakes == Handshakes::Verified {
+        // Nobody has checked the leaves of a successor without a tree.
+        if judge.state.handshakes == Handshakes::Verified && create.leaves.is_some() {
             roster.handshakes = Handshakes::Verified;
         }
     }
@@ -95,7 +96,7 @@ pub(super) fn create(judge: &Judge<'_>, create: &Create) -> Result<Delta, Refusa
         let generation = match judge.ask(client, key, author) {
             KeyCheck::Answered { proof, generation } => {
                 is_refuted |= proof == Proof::Absent && *client != author;
-                Some(generation)
+                (proof == Proof::Uploaded || *client == author).then_some(generation)
             }
             check => {
                 is_refuted |= check == KeyCheck::Blocked;

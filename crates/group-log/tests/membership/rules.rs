@@ -6,8 +6,9 @@ use bytes::Bytes;
 use group_log::{
     ClientId,
     membership::{
-        Act, Decision, Denial, Effect, Event, Evidence, Handshake, Leaf, Missing, NewLeaf, NoAccounts,
-        Origin, Proposal, Proposer, Recipient, Route, State, Tree, decide,
+        Accounts, Act, Create, Decision, Delta, Denial, Effect, Event, Evidence, Handshake, KeyCheck,
+        KeyQuery, Leaf, Life, Missing, NewLeaf, NoAccounts, Origin, Proof, Proposal, Proposer, Recipient,
+        Route, State, Tree, decide,
     },
     roles::Right,
     roster::{Handshakes, Sender},
@@ -124,6 +125,64 @@ fn a_recorded_commit_in_an_opaque_group_invites_nobody_who_blocks_its_author() {
         assert_eq!(delta.change.withhold_invitations([&ann, &cat]), BTreeSet::from([cat.clone()]));
         assert!(delta.change.departed.is_empty(), "a blocker who is a participant stays one");
     }
+}
+
+/// A directory in which only `d` has an account. It confirms every key of `d`.
+struct OneAccount;
+
+impl Accounts for OneAccount {
+    fn life(&self, _: &ClientId, _: u64) -> Life {
+        Life::Current
+    }
+
+    fn generation(&self, _: &ClientId) -> Option<u64> {
+        Some(0)
+    }
+
+    fn check(&self, query: &KeyQuery) -> KeyCheck {
+        let proof = if query.client == id("d") { Proof::Uploaded } else { Proof::NoAccount };
+        KeyCheck::Answered { proof, generation: 0 }
+    }
+}
+
+fn allowed(state: &State, event: Event) -> Delta {
+    match decide(state, &OneAccount, &event) {
+        Decision::Allow(delta) => *delta,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// A new group of `a` with these members, whose tree is verified or only claimed.
+fn create(members: &str, has_tree: bool) -> Event {
+    let mut create = Create::new(id("a"), 1, Some(clients(members)));
+    let leaves = (0..).zip(members.chars().map(|letter| Leaf::new(client(letter), Bytes::new())));
+    create.leaves = has_tree.then(|| leaves.collect());
+    Event::Create(create)
+}
+
+#[test]
+fn a_leaf_that_another_client_adds_for_a_name_without_an_account_gets_no_generation() {
+    let generations =
+        |delta: Delta| Vec::from_iter(delta.change.entered.values().map(|of| of.stamp.generation));
+    assert_eq!(generations(allowed(&State::default(), create("ade", true))), [Some(0), Some(0), None]);
+    let commit = Handshake::new(id("a"), Route::Submitted, true, Sender::Member, verified(0, &[], "de"));
+    assert_eq!(generations(allowed(&verified_group(), Event::Handshake(commit))), [Some(0), None]);
+}
+
+#[test]
+fn a_successor_is_verified_only_if_its_own_tree_is() {
+    let handshakes = |has_tree| allowed(&verified_group(), create("abc", has_tree)).roster.handshakes;
+    assert_eq!([true, false].map(handshakes), [Handshakes::Verified, Handshakes::Undecided]);
+}
+
+#[test]
+fn a_recorded_commit_invites_nobody_by_a_leaf_that_names_no_client() {
+    let mut commit = Handshake::new(id("a"), Route::Recorded, true, Sender::Member, verified(0, &[], "d?"));
+    let [d, e] = ["d", "e"].map(id);
+    let recipient = |(n, to): (u8, &ClientId)| Recipient { client: to.clone(), reference: vec![n].into() };
+    commit.recipients = [(0, &d), (1, &e)].map(recipient).into();
+    let mut change = allowed(&verified_group(), Event::Handshake(commit)).change;
+    assert_eq!(change.withhold_invitations([&d, &e]), clients("e"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use concordat_proto::{
-    convert::{encrypted_for_due, refused},
+    convert::{change_out, encrypted_for_due, refused},
     gateway::v1::BranchEvent,
     log::v1::{Policy, Reason},
     ordering::v1::RosterQuery,
@@ -21,7 +21,7 @@ use super::Forkable;
 use crate::{
     access::{Access, Standing, Tenure, authorize_policy},
     delivery::{Delivery, Group, due::Position},
-    demls::Looked,
+    demls::{Looked, check_reportable},
     directory::Reach,
     error::GatewayError,
     limits::{DIRECTORY_SHARD, PARENT_TIMEOUT},
@@ -230,10 +230,11 @@ impl Forkable {
         self.require_in_parent(entry).await?;
         let doors = Doors { was_member: true, ..Doors::default() };
         let judged = |reach| self.judge(delivery, (entry, looked), (Route::Uploaded, reach), doors);
-        match self.with_directory(delivery, judged(Reach::Ask)).await {
-            Some(change) => change.map(drop),
-            None => judged(Reach::Offline).await.map(drop),
-        }
+        let change = match self.with_directory(delivery, judged(Reach::Ask)).await {
+            Some(change) => change?,
+            None => judged(Reach::Offline).await?,
+        };
+        Ok(check_reportable(entry, change_out(&change).as_ref())?)
     }
 
     fn has_left_behind(&self, entry: &BranchEntry) -> Result<bool, GatewayError> {

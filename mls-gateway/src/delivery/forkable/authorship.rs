@@ -63,20 +63,17 @@ impl Forkable {
 
 /// Whether a leaf belongs to the client that it names.
 ///
-/// A leaf without a generation was added without the directory. Any key passes for a name without an account, which is not enough to invite
-/// somebody under that name.
+/// Only a stamp with a generation records a proof. Any other leaf may be made up, and needs the directory's confirmation of its key now.
+/// So does an invitation, because older gateways stamped a generation also for a name without an account.
 fn owns(accounts: &dyn Accounts, client: &ClientId, leaf: &Leaf, invites: bool) -> Result<bool, Missing> {
     match leaf.stamp {
         Some(stamp) if stamp.mark == Some(Mark::Unproven) => return Ok(false),
-        stamp if !invites && stamp.is_none_or(|stamp| stamp.generation.is_some()) => return Ok(true),
+        Some(stamp) if stamp.generation.is_some() && !invites => return Ok(true),
         _ => {}
     }
     let query = KeyQuery { client: client.clone(), key: leaf.key.clone(), adder: client.clone() };
     match accounts.check(&query) {
         KeyCheck::NotAsked => Err(Missing::Keys([query].into())),
-        KeyCheck::Answered { proof, .. } => {
-            Ok(proof == Proof::Uploaded || (proof == Proof::NoAccount && !invites))
-        }
-        _ => Ok(false),
+        check => Ok(matches!(check, KeyCheck::Answered { proof: Proof::Uploaded, .. })),
     }
 }

@@ -27,8 +27,8 @@ use crate::{
     cluster::Final,
     delivery::{Delivery, Queued, Submission},
     demls::{
-        Destination, Group, GroupError, Looked, Sequenced, Submitting, Watching, owed_indices, sequence,
-        sequence_elsewhere,
+        Destination, Group, GroupError, Looked, Sequenced, Submitting, Watching, check_reportable,
+        owed_indices, sequence, sequence_elsewhere,
     },
     directory::Reach,
     error::GatewayError,
@@ -380,6 +380,7 @@ impl Forkable {
     ) -> Result<Option<Answered>, GatewayError> {
         let (group, Prepared { entry, looked, .. }) = (&self.copy, prepared);
         self.check_log_reaches(prepared)?;
+        self.check_size(prepared)?;
         let sequenced = sequence(group, self.registry.paths(), entry.clone(), looked).await?;
         self.sequenced(delivery, prepared, sequenced).await
     }
@@ -393,10 +394,19 @@ impl Forkable {
         let (group, entry) = (&self.copy, &prepared.entry);
         if self.registry.paths().relay.links() > 0 {
             self.check_log_reaches(prepared)?;
+            self.check_size(prepared)?;
         }
         match sequence_elsewhere(group, self.registry.paths(), entry.clone()).await? {
             Some(sequenced) => self.sequenced(delivery, prepared, sequenced).await,
             None => Ok(None),
+        }
+    }
+
+    fn check_size(&self, Prepared { entry, submission, .. }: &Prepared) -> Result<(), GatewayError> {
+        let change = submission.facts.as_ref().and_then(|facts| facts.membership.as_deref());
+        match check_reportable(entry, change) {
+            Err(error) if !self.copy.has(&entry.id())? => Err(error.into()),
+            _ => Ok(()),
         }
     }
 

@@ -30,14 +30,19 @@ impl GroupRows {
         [&prefix(kind, &self.group)[..], &digest(client.as_bytes())].concat()
     }
 
+    /// The epoch after a person's latest departure, or 0.
+    fn departed_epoch(&self, person: &ClientId) -> Result<u64, StoreError> {
+        let row = self.store.get(&self.key_of(DEPARTED, person))?;
+        Ok(row.and_then(|row| row.first_chunk().copied()).map_or(0, u64::from_be_bytes))
+    }
+
     pub(crate) fn lost(&self, client: &ClientId) -> Result<Option<Lost>, StoreError> {
         let Some(row) = self.store.get(&self.key_of(LOST, client))? else { return Ok(None) };
         let damaged = || StoreError::damaged("the lost additions", "it is truncated");
         let (flags, rest) = row.split_first().ok_or_else(damaged)?;
         let (commit, inviter) = rest.split_first_chunk().ok_or_else(damaged)?;
         let Some(Recorded::Dead(dead)) = self.recorded(&EntryId(*commit))? else { return Err(damaged()) };
-        let departed = self.store.get(&self.key_of(DEPARTED, &client.person()))?;
-        let departed = departed.and_then(|row| row.first_chunk().copied()).map_or(0, u64::from_be_bytes);
+        let departed = self.departed_epoch(&client.person())?;
         let addition = LostAddition {
             inviter: ClientId::new(inviter.to_vec()).map_err(|_| damaged())?,
             inviter_key: None,
@@ -61,7 +66,9 @@ impl GroupRows {
         if !change.is_empty() && self.fork()?.owed.is_empty() {
             self.withdraw(&change, &mut rows)?;
             for person in change.departed.keys() {
-                batch.put(self.key_of(DEPARTED, person), entry.epoch.saturating_add(1).to_be_bytes());
+                // A reported proposal can be older than the last departure.
+                let epoch = entry.epoch.saturating_add(1).max(self.departed_epoch(person)?);
+                batch.put(self.key_of(DEPARTED, person), epoch.to_be_bytes());
             }
         }
         for (body, wire) in entry.bodies.iter().zip(bodies) {

@@ -18,6 +18,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
+pub(super) use self::stamps::stamp_of;
 use group_log::{
     DecodeError, GroupId, ReadError,
     fork::{FollowError, GatewayId},

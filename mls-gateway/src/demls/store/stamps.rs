@@ -2,13 +2,24 @@
 
 use concordat_proto::{convert::change_in, log::v1 as pb};
 use group_log::{
-    EntryKind, View,
+    ClientId, EntryKind, View,
     fork::{BranchEntry, ForkChange, ForkView, LogEntry, Recorded},
-    membership::{Change, Stamps},
+    membership::{Change, Mark, Stamp, Stamped, Stamps, Stay},
 };
 use rocksdb::WriteBatch;
 
 use super::{GroupRows, STAMPS, StoreError, prefix};
+
+/// Stands in a stamp for the client of a leaf whose name was not reported. Nobody can sign in under it.
+const UNREPORTED: &str = "unreported;device=a;device=b";
+
+/// The stamp of the leaf at `index`, which names `client`.
+pub(in crate::demls) fn stamp_of(stamps: &Stamps, index: u32, client: Option<&ClientId>) -> Option<Stamp> {
+    let of = stamps.0.get(&index)?;
+    client
+        .filter(|client| of.client == **client || of.client.as_bytes() == UNREPORTED.as_bytes())
+        .map(|_| of.stamp)
+}
 
 /// Nodes accept an entry whatever this field holds, so a malformed one only counts as empty.
 pub(super) fn change_of(facts: Option<&pb::CommitFacts>) -> Change {
@@ -39,6 +50,7 @@ impl GroupRows {
             change.marked.retain(|index, _| then.get(*index) == now.get(*index));
         }
         let stamps = match kind {
+            EntryKind::Commit if change.has_stamps && change.is_empty() => self.after_unchecked(entry)?,
             EntryKind::Create | EntryKind::Commit | EntryKind::Proposal if change.has_stamps => {
                 let mut stamps = self.stamps()?;
                 stamps.apply(&change);
@@ -63,6 +75,26 @@ impl GroupRows {
         };
         batch.put(prefix(STAMPS, &self.group), stamps.encode());
         Ok(())
+    }
+
+    /// The stamps after a commit that was reported without those of its leaves. They are marked, because a leaf without any stamp counts
+    /// as live, and as senior to all others.
+    fn after_unchecked(&self, commit: &LogEntry) -> Result<Stamps, StoreError> {
+        let before = self.leaves_at_epoch(commit.epoch)?.unwrap_or_default();
+        let removed = before.indices(&commit.facts.removes);
+        let (Some(after), Ok(client)) =
+            (before.after(&commit.facts, &commit.state_id), ClientId::new(UNREPORTED))
+        else {
+            return Ok(Stamps::default());
+        };
+        let mut stamps = self.stamps()?;
+        removed.into_iter().for_each(|index| stamps.put(index, None));
+        for index in after.indices(&commit.facts.adds) {
+            let stay = Stay { epoch: commit.epoch.saturating_add(1), order: index };
+            let stamp = Stamp { generation: None, stay, mark: Some(Mark::Unproven) };
+            stamps.put(index, Some(Stamped { client: client.clone(), stamp }));
+        }
+        Ok(stamps)
     }
 
     /// The fork rules owe the leaves that a lost commit has removed. This makes the other leaves of those people due, too.

@@ -17,7 +17,8 @@ use tonic::Code;
 
 use super::site::{GROUP, Site, add, after, branch_entry, create, in_front_of, made_in, provisional, times};
 use crate::support::{
-    Client, Events, RealCluster, accepted, assert_refused, http_get, member::Member, outcome, submit, until,
+    Client, Events, RealCluster, accepted, assert_refused, device::Device, http_get, member::Member, outcome,
+    submit, until,
 };
 
 const LEASE: Duration = Duration::from_secs(45 * 86_400);
@@ -41,6 +42,8 @@ impl Voyage {
         ship.kill().await;
         ship.restart().await;
         let (mut alice, mut bob) = (Member::new("alice"), Member::new("bob"));
+        // Only a key that the directory knows lets Alice upload Bob's entries.
+        Device::new("bob").upload(shore.gateway(), vec![bob.key_package(true)]).await.unwrap();
         let first = create(&mut shore.client(b"alice"), &mut alice).await;
         let state = add(&mut shore.client(b"alice"), &mut alice, &mut bob, &first).await;
         let voyage = Self { shore, ship, alice, bob, state, _cluster: cluster };

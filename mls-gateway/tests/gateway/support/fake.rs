@@ -450,8 +450,7 @@ impl Ordering for FakeNode {
         &self,
         request: Request<pb::CheckSignatureKeysRequest>,
     ) -> Result<Response<pb::CheckSignatureKeysResponse>, Status> {
-        let verdict =
-            pb::KeyVerdict { has_no_account: !self.shared.state().knows_no_key, ..Default::default() };
+        let verdict = pb::KeyVerdict { is_uploaded: !self.shared.state().knows_no_key, ..Default::default() };
         let verdicts = vec![verdict; request.get_ref().keys.len()];
         Ok(Response::new(pb::CheckSignatureKeysResponse { verdicts, ..Default::default() }))
     }

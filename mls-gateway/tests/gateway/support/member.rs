@@ -152,6 +152,11 @@ impl Member {
         request(bundle, recipients)
     }
 
+    /// Makes the next message larger by this many bytes of authenticated data.
+    pub fn pad(&mut self, bytes: usize) {
+        self.group.as_mut().unwrap().set_aad(vec![0; bytes]);
+    }
+
     pub fn update(&mut self) -> SubmitRequest {
         self.commit(&[], &[])
     }

@@ -33,7 +33,7 @@ use super::{
     place::{PayloadRef, ReportedAt},
 };
 use crate::{
-    feature_level::{MEMBERSHIP, PERMITTED_REMOVALS, REFUTED_INVITATIONS, SITES},
+    feature_level::{MEMBERSHIP, PERMITTED_REMOVALS, REFUTED_INVITATIONS, SITES, STALE_PROPOSALS},
     storage::error::StorageError,
 };
 
@@ -162,6 +162,13 @@ fn store(
                 let withheld = own.withhold_invitations(change.welcomes.iter().map(|note| &note.client_id));
                 change.welcomes.retain(|note| !withheld.contains(&note.client_id));
             }
+            if let Some(own) = &mut own
+                && change.record.kind == EntryKind::Proposal
+                && change.record.epoch < change.head.epoch
+                && batch.rules()? >= STALE_PROPOSALS
+            {
+                spare_later_stays(batch, group, change.record.epoch, own)?;
+            }
             let submitted = matches!(payload, Payload::Submission).then_some(&membership);
             if let Some(of) = own.as_ref().or(submitted) {
                 participants::depart(batch, group, of, origin)?;
@@ -208,6 +215,24 @@ fn store(
         batch.put(&RowKey::Fork { group }, fork.encode());
     }
     Ok(referenced)
+}
+
+/// Takes out of a proposal's change the departures of people who have come in again since its `epoch` ended. Any member can upload a copy
+/// of an old proposal, which gets a new id if a byte outside the signature differs.
+fn spare_later_stays(
+    batch: &Batch<'_>,
+    group: &Bytes,
+    epoch: u64,
+    change: &mut membership::Change,
+) -> Result<(), StorageError> {
+    let view = GroupView { batch, group, head: batch.head(group)? };
+    let ended_seq = view.commit_ending(epoch)?.map_or(0, |commit| commit.seq);
+    for (person, why) in std::mem::take(&mut change.departed) {
+        if participants::stored(batch, group, person.as_bytes())?.is_some_and(|of| of.since_seq < ended_seq) {
+            change.departed.insert(person, why);
+        }
+    }
+    Ok(())
 }
 
 /// What the reported handshakes among these entries do to the participants, by the number of the entry.

@@ -39,7 +39,7 @@ struct Added<'a> {
 
 /// Whether a new leaf belongs to the device that it names.
 enum Ownership {
-    /// It does. The device's generation is `None` if the directory is not reached.
+    /// It does, or nothing says otherwise. In the second case there is no generation.
     Accepted(Option<u64>),
     Refuted,
     /// An upload depends on the directory, which is not reached.
@@ -219,7 +219,8 @@ impl<'a> Commit<'a> {
                 Ownership::Accepted(Some(generation))
             }
             KeyCheck::Answered { proof: Proof::NoAccount, generation } if !(is_signer && is_uploaded) => {
-                Ownership::Accepted(Some(generation))
+                // Any key passes for a name without an account, so the leaf is proven only if its own client has added it.
+                Ownership::Accepted(is_authenticated.then_some(generation))
             }
             KeyCheck::Answered { generation, .. } if is_authenticated && is_known_device() => {
                 Ownership::Accepted(Some(generation))

@@ -124,6 +124,37 @@ fn kinds(machine: &Machine) -> Vec<&'static str> {
     log(&machine.reader).iter().map(|entry| entry.item.kind().name()).collect()
 }
 
+fn report_with_change(machine: &mut Machine, entry: BranchEntry, change: &group_log::membership::Change) {
+    let report = Report { gateway: GATEWAY, entries: vec![entry], complete: true };
+    let command = Command::decode(group_command(ForkCommand::Report(report))).unwrap();
+    let Some(Cmd::ReportBranches(mut report)) = command.command else { unreachable!() };
+    report.entries[0].facts.get_or_insert_default().membership = convert::change_out(change).map(Box::new);
+    machine.apply_one(encode(Cmd::ReportBranches(report)));
+}
+
+#[test]
+fn a_reported_proposal_to_leave_ends_no_stay_that_began_after_its_epoch() {
+    use concordat_proto::log::v1::Participation::{Left, Member};
+    use group_log::membership::{Change, Departure};
+
+    use crate::feature_level::STALE_PROPOSALS;
+
+    for (rules, of_later_stay) in [(STALE_PROPOSALS - 1, Left), (STALE_PROPOSALS, Member)] {
+        let (mut machine, first) = forked();
+        machine.apply_one(encode(Cmd::UseRules(UseRules { rules })));
+        submit(&mut machine, first, 0, a_commit("one", &["cat"]), by(1));
+        let old = machine.reader.head(b"forked").unwrap().unwrap().state_id;
+        submit(&mut machine, old, 1, a_commit("two", &["dan"]), by(1));
+        let mut change = Change::default();
+        change.departed.extend(["cat", "dan"].map(|name| (ClientId::new(name).unwrap(), Departure::Left)));
+        let proposal = LogContent::Proposal { message: Bytes::from_static(b"leave") };
+        report_with_change(&mut machine, on_branch(old, proposal, CommitFacts::default()), &change);
+        let participation =
+            |name: &[u8]| machine.reader.own_groups(name, None, 1).unwrap()[0].participation();
+        assert_eq!([participation(b"cat"), participation(b"dan")], [Left, of_later_stay], "level {rules}");
+    }
+}
+
 #[test]
 fn a_winning_branch_invites_no_refuted_client_once_all_nodes_agree_on_that() {
     use group_log::membership::{self, Stamp, Stamped, Stay};
@@ -139,19 +170,17 @@ fn a_winning_branch_invites_no_refuted_client_once_all_nodes_agree_on_that() {
             let stamp = Stamp { generation: None, stay: Stay { epoch: 1, order: index }, mark };
             change.entered.insert(index, Stamped { client: ClientId::new(name).unwrap(), stamp });
         }
-        let entries = vec![on_branch(first, a_commit("adds", &["cid", "dan", "eli"]), by(1))];
+        let adds = on_branch(first, a_commit("adds", &["cid", "dan", "eli"]), by(1));
         // This is how a block is reported where leaves have no stamps.
-        change.departed.insert(ClientId::new("eli").unwrap(), membership::Departure::Lost);
-        let command =
-            group_command(ForkCommand::Report(Report { gateway: GATEWAY, entries, complete: true }));
-        let Some(Cmd::ReportBranches(mut report)) = Command::decode(command).unwrap().command else {
-            unreachable!()
-        };
-        report.entries[0].facts.get_or_insert_default().membership =
-            convert::change_out(&change).map(Box::new);
-        machine.apply_one(encode(Cmd::ReportBranches(report)));
+        let mut unstamped = membership::Change::default();
+        unstamped.departed.insert(ClientId::new("fay").unwrap(), membership::Departure::Lost);
+        let private = on_branch(adds.id().as_state(), a_commit("private", &["fay", "gus"]), by(1));
+        report_with_change(&mut machine, adds, &change);
+        report_with_change(&mut machine, private, &unstamped);
         close(&mut machine, 1);
-        for (client, expected) in [(b"cid", is_invited), (b"dan", true), (b"eli", is_invited)] {
+        for (client, expected) in
+            [(b"cid", is_invited), (b"dan", true), (b"eli", is_invited), (b"fay", is_invited), (b"gus", true)]
+        {
             let reader = &machine.reader;
             let found = [
                 reader.inbox(client, 0, 10).unwrap().len(),
