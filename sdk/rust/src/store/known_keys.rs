@@ -13,6 +13,10 @@ use crate::{
     model::{StoreError, hexed},
 };
 
+/// A key that was seen only as a claim is stored behind this prefix, so that it is still new when a verified group shows it. No cipher
+/// suite has keys of the resulting lengths.
+const CLAIM: &[u8] = b"claim";
+
 /// What is remarkable about a key, beyond what its group alone would show.
 pub(crate) enum Seen {
     Nothing,
@@ -31,19 +35,23 @@ pub(crate) fn remember(
     key: &[u8],
     is_claim: bool,
 ) -> Result<Seen, StoreError> {
+    let claimed = [CLAIM, key].concat();
     let mut insert = db.prepare_cached(
-        "INSERT OR IGNORE INTO known_keys (member, signature_key, group_id) VALUES (?1, ?2, ?3)",
+        "INSERT OR IGNORE INTO known_keys (member, signature_key, group_id) SELECT ?1, ?2, ?3
+         WHERE NOT EXISTS (SELECT 1 FROM known_keys WHERE member = ?1 AND signature_key = ?4)",
     )?;
-    if insert.execute(params![member, key, group.as_bytes()])? == 0 {
+    let stored = if is_claim { &claimed[..] } else { key };
+    if insert.execute(params![member, stored, group.as_bytes(), key])? == 0 {
         return Ok(Seen::Nothing);
     }
     let mut trim = db.prepare_cached("DELETE FROM known_keys WHERE id <= ?1 - ?2 AND marked_ms = 0")?;
     trim.execute(params![db.last_insert_rowid(), MAX_KNOWN_KEYS])?;
     let mut elsewhere = db.prepare_cached(
-        "SELECT EXISTS (SELECT 1 FROM known_keys WHERE member = ?1 AND (group_id != ?2 OR is_verified))
+        "SELECT EXISTS (SELECT 1 FROM known_keys WHERE member = ?1 AND signature_key != ?3 AND (group_id != ?2 OR is_verified))
             AND ?1 != (SELECT client_id FROM identity)",
     )?;
-    let is_news: Option<bool> = elsewhere.query_row(params![member, group.as_bytes()], |row| row.get(0))?;
+    let is_news: Option<bool> =
+        elsewhere.query_row(params![member, group.as_bytes(), claimed], |row| row.get(0))?;
     if !is_claim {
         db.prepare_cached("UPDATE known_keys SET is_verified = 0 WHERE member = ?1 AND is_verified")?
             .execute([member])?;

@@ -11,7 +11,7 @@ use concordat_proto::{
 };
 use group_log::group_info::without_tree;
 use mls_client::{
-    Client, GroupId, GroupKind, NewGroup, Options, Security, Transport,
+    Client, GroupId, GroupKind, NewGroup, Notice, Options, Security, Transport,
     app::{self, App, Settings},
     dimls::remote::Remote,
 };
@@ -205,6 +205,24 @@ async fn a_made_up_leaf_withdraws_no_verification_in_a_withdrawn_invitation_or_a
         assert_eq!(ann.inviter(&group).unwrap().unwrap(), b"eve");
         assert!(ann.is_person_verified(&shared, b"bob").unwrap(), "{is_withdrawn}");
     }
+    service.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_key_withdraws_a_verification_even_if_an_opaque_group_has_shown_it_first() {
+    let service = Service::start().await;
+    let (ann, bob) = (service.client("ann").await, service.client("bob").await);
+    let shared = group_of(GroupKind::Mls, &ann, &[&bob]).await;
+    ann.verify_with(&shared, async |_| true).await.unwrap();
+    let private = Options { private_handshakes: true, ..Options::default() };
+    let thief = service.open(service.store("thief", "bob"), "bob", private);
+    thief.publish_key_packages().await.unwrap();
+    group_of(GroupKind::Mls, &thief, &[&ann]).await;
+    assert!(ann.is_person_verified(&shared, b"bob").unwrap());
+
+    let verified = group_of(GroupKind::Mls, &ann, &[&thief]).await;
+    assert!(!ann.is_person_verified(&shared, b"bob").unwrap());
+    assert!(matches!(ann.notices(&verified).unwrap()[..], [Notice::KeyChanged { .. }]));
     service.stop().await;
 }
 
