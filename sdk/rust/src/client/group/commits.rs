@@ -211,6 +211,7 @@ impl GroupDriver<'_> {
                 }
             };
             if may_change {
+                self.require_uploadable(pending.parent(), &error).await?;
                 return Ok(false);
             }
             if record.may_branch() {

@@ -240,6 +240,7 @@ impl GroupDriver<'_> {
             self.refresh().await?;
             run.log = Log::Fresh;
             if !self.with(|work| work.make_again(item, error.reason))? {
+                self.require_uploadable(item.state_id(), &error).await?;
                 return Ok(Flow::Setback(error.retry_after));
             }
             Tally::count(&self.tally().renewed);

@@ -10,7 +10,7 @@ use concordat_proto::{
     gateway::v1::{OfferBranchEntriesRequest, OfferBranchEntriesResponse, UploadBranchEntriesRequest},
     log::v1 as pb,
 };
-use group_log::EntryId;
+use group_log::{EntryId, StateId};
 use prost::Message;
 
 use super::GroupDriver;
@@ -35,6 +35,34 @@ impl GroupDriver<'_> {
                 Ok(())
             }
             brought => brought,
+        }
+    }
+
+    /// Explains the `refusal` of a submission that was made in `state`: fails if the gateway lacks that state because it denies the upload
+    /// of a commit that leads to it. Submitting again cannot help until the branch arrives another way, which can take weeks.
+    pub(super) async fn require_uploadable(&self, state: StateId, refusal: &CallError) -> Result<(), Error> {
+        if refusal.reason != Some(pb::Reason::BranchGap) {
+            return Ok(());
+        }
+        let body = |id: &EntryId| self.with_store(|store| branch_entries::body(store.db(), self.group, id));
+        let (mut path, mut next) = (Vec::new(), Some(EntryId::from(state)));
+        while let Some(id) = next.filter(|_| path.len() < BRANCH_IDS) {
+            let Some(commit) = body(&id)? else { break };
+            path.push(id);
+            next = EntryId::from_slice(&commit.parent_state_id).ok();
+        }
+        let missing = self.offer(path.iter().copied()).await?.missing;
+        let oldest = path.iter().rfind(|id| missing.contains(&id.to_bytes()));
+        let Some(commit) = oldest.map(body).transpose()?.flatten() else { return Ok(()) };
+        let request = UploadBranchEntriesRequest { group_id: self.group.to_bytes(), entries: vec![commit] };
+        match self.transport().upload_branch_entries(request).await {
+            Err(denial) if denial.reason == Some(pb::Reason::PermissionDenied) => {
+                tracing::debug!(%denial, "the gateway denies the upload of a commit");
+                let message = "this client is on a branch that this gateway cannot verify; use the gateway where the \
+                               branch was made, or try again when that gateway has reconnected";
+                Err(CallError::refused(refusal.code, pb::Reason::BranchGap, message).into())
+            }
+            _ => Ok(()),
         }
     }
 

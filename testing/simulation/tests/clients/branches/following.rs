@@ -1,8 +1,8 @@
 //! Following the log and the branches, whatever becomes of them.
 
-use mls_client::{Committed, EventKind, Status};
+use mls_client::{Committed, EventKind, Options, Status};
 
-use super::story::{at_three_sites, heal_and_check, is_provisional, story};
+use super::story::{at_three_sites, heal_and_check, is_provisional, story, story_with};
 use crate::support::{QUIET, SITES, id, impatient, simulate_seeds, texts};
 
 #[test]
@@ -216,5 +216,24 @@ fn a_crash_anywhere_while_branches_are_brought_together_changes_nothing() {
         members.push(service.open("cy", 2, impatient()));
         heal_and_check(service, &group, &members).await;
         assert_eq!(texts(&members[0], &group), ["said before the crash"]);
+    });
+}
+
+#[test]
+fn a_member_whose_branch_the_gateway_denies_is_told_so_and_keeps_its_message() {
+    at_three_sites(async |service| {
+        // With private handshakes, only its author can upload a commit.
+        let options = Options { private_handshakes: true, ..impatient() };
+        let (members, group) = story_with(service, &["ann", "bob", "cy", "dan"], options).await;
+        let ([ann, _, cy, dan], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 0, 1], Some(0)).await;
+        assert!(is_provisional(&cy.update(group).await.unwrap()));
+        assert!(dan.sync(group).await.unwrap().provisional);
+        *dan.transport.site.lock() = 0;
+        for error in [dan.send(group, "ashore").await.unwrap_err(), dan.update(group).await.unwrap_err()] {
+            assert!(error.to_string().contains("use the gateway where the branch was made"), "{error}");
+        }
+        heal_and_check(service, group, &members).await;
+        assert_eq!(texts(ann, group), ["ashore"]);
     });
 }
