@@ -96,7 +96,7 @@ references: programs ## Generate the pages on the gRPC API, the settings and the
 
 .PHONY: nightly
 nightly: ## Everything that is too slow for every change (docs/internals/testing.md); a flaky test fails it; hours
-	FAIL_ON_FLAKY=1 $(MAKE) --keep-going new-seeds bugs features lint-web demo demo-mesh demo-regions packages kubernetes install-check fuzz \
+	FAIL_ON_FLAKY=1 $(MAKE) --keep-going new-seeds bugs timeline-bugs features lint-web demo demo-mesh demo-regions packages kubernetes install-check fuzz \
 		compatibility upgrade-check
 
 .PHONY: new-seeds
@@ -144,6 +144,10 @@ OPTIMIZED := $(foreach crate,ordering-service concordat-gateway testbed,--config
 .PHONY: bugs
 bugs: ready ## Plant bugs in a copy of the code, and say after how many seeds the simulation finds each; ARGS="vote-forgotten wrong-winner"
 	CARGO="$(CARGO)" CARGO_ARGS="$(OPTIMIZED)" testing/simulation/bugs/run $(ARGS)
+
+.PHONY: timeline-bugs
+timeline-bugs: ready ## The same for the model test of the timeline; ARGS="removed-member-counts"
+	CARGO="$(CARGO)" testing/simulation/bugs/timeline/run $(ARGS)
 
 .PHONY: deb
 deb: ready ## Make the Debian package with all programs and the units for systemd; installs cargo-deb if it is missing

@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [new-seeds, bugs, features, lint-web, demo, demo-mesh, demo-regions, install-check, fuzz, compatibility, upgrade-check]
+        part: [new-seeds, bugs, timeline-bugs, features, lint-web, demo, demo-mesh, demo-regions, install-check, fuzz, compatibility, upgrade-check]
     steps:
       - uses: actions/checkout@v6
         with:

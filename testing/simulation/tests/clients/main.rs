@@ -16,6 +16,7 @@ mod regions;
 mod running;
 mod splits;
 mod support;
+mod timeline_model;
 mod timeline_rules;
 mod timelines;
 mod welcomes;

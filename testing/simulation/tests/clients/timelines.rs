@@ -3,11 +3,9 @@
 use std::{collections::BTreeSet, fs, path::Path, sync::Arc, time::Duration};
 
 use mls_client::{
-    AnyGroupId, Client, DEFAULT_CIPHERSUITE, GroupId, Identity, MessageId, Options, Right, Role, Security,
-    Store,
+    AnyGroupId, Client, DEFAULT_CIPHERSUITE, GroupId, Identity, MessageId, Options, Role, Security, Store,
     app::{
-        App, ConnectionState, Delivery, ErrorReason, Group, GroupKind, NewGroup, Page, Post, Settings,
-        TimelineItem,
+        App, ConnectionState, ErrorReason, Group, GroupKind, NewGroup, Page, Post, Settings, TimelineItem,
     },
     content::{self, Body, Content, Part},
     dimls::remote::Remote,
@@ -16,7 +14,7 @@ use tokio::time::sleep;
 
 use crate::{
     branches::story::{at_three_sites, heal, is_fair, story},
-    support::{Member, SITES, Service, id, seed, simulate, simulate_seeds, until},
+    support::{Member, Service, id, simulate, until},
 };
 
 pub(crate) fn app(client: Client) -> App {
@@ -60,16 +58,6 @@ pub(crate) fn texts(group: &Group) -> Vec<String> {
         .collect()
 }
 
-/// The timeline without what depends on its reader.
-fn shared(group: &Group) -> Vec<TimelineItem> {
-    let mut all = items(group);
-    for item in &mut all {
-        (item.is_own, item.is_unread) = (false, false);
-        item.reactions.iter_mut().for_each(|reaction| reaction.is_own = false);
-    }
-    all
-}
-
 pub(crate) fn is_in_file(name: &str, text: &str) -> bool {
     let files = fs::read_dir(".")
         .unwrap()
@@ -99,71 +87,6 @@ fn content_of(member: &Member, group: &GroupId, salt: u8, replaces: Option<&str>
     let replaces = replaces
         .map(|id| MessageId(std::array::from_fn(|n| u8::from_str_radix(&id[2 * n..][..2], 16).unwrap())));
     Content { replaces, ..Content::new([salt; 16], member.id().as_bytes(), &AnyGroupId::from(group), part) }
-}
-
-#[test]
-fn all_members_have_the_same_timeline_after_random_partitions() {
-    const NAMES: [&str; 4] = ["ann", "bob", "cy", "dan"];
-    simulate_seeds(SITES as u64, seed(), 1, async |service| {
-        let (members, id) = story(service, &NAMES).await;
-        let (groups, draw) =
-            (handles(&members, &id), |bound: usize| service.rng.below(bound as u64) as usize);
-        groups[0].set_rights([Right::Add].into_iter().collect()).await.unwrap();
-        exchange(&members, &id).await;
-        let mut posted = Vec::new();
-        for step in 0..240 {
-            if step % 40 == 10 {
-                let component = std::array::from_fn(|_| draw(SITES) as u8);
-                service.split(&component, (draw(3) == 0).then(|| component[draw(SITES)])).await;
-            }
-            let at = draw(NAMES.len());
-            let (group, seen, text) = (&groups[at], items(&groups[at]), format!("<text {step}>"));
-            let target = seen.iter().rev().nth(draw(6)).map(|item| item.id.clone());
-            let emoji = ["👍", "🎉"][draw(2)];
-            let outcome = match (draw(20), target) {
-                (0..4, Some(target)) => group.react(&target, emoji).await,
-                (4, Some(target)) => group.unreact(&target, emoji).await,
-                (5..9, Some(target)) => group.edit(&target, &text).await,
-                (9..12, Some(target)) => group.delete_message(&target).await,
-                (12, _) => groups[0].set_role("bob", [Role::Admin, Role::Member][draw(2)]).await,
-                (13, _) => group.update().await,
-                (kind, target) => {
-                    let (reply_to, thread) =
-                        (target.clone().filter(|_| kind == 14), target.filter(|_| kind == 15));
-                    let post = Post { reply_to, thread, ..Post::from(&text) };
-                    group.post(post).await.map(|id| posted.push((id, text)))
-                }
-            };
-            if let Err(error) = outcome {
-                let is_forbidden =
-                    [ErrorReason::PermissionDenied, ErrorReason::UnknownMessage].contains(&error.reason);
-                assert!(is_forbidden || error.is_from_call, "{error}");
-            }
-            finish(&members[at], &id).await;
-            sleep(Duration::from_millis(draw(200) as u64)).await;
-        }
-        heal(service, &id, &members).await;
-        let expected = shared(&groups[0]);
-        for group in &groups[1..] {
-            let own = shared(group);
-            own.iter().zip(&expected).for_each(|(own, expected)| assert_eq!(own, expected));
-            assert_eq!(own.len(), expected.len());
-        }
-        assert!(expected.iter().all(|item| item.delivery == Delivery::Sent));
-        assert!(expected.iter().any(|item| item.is_edited) && expected.iter().any(|item| item.is_deleted));
-        assert_eq!(
-            BTreeSet::from_iter(expected.iter().map(|item| &item.id)),
-            posted.iter().map(|(id, _)| id).collect()
-        );
-        // The time within which a client erases deleted messages from its files.
-        sleep(Duration::from_secs(1)).await;
-        for (id, text) in posted {
-            let is_deleted = groups[0].item(&id).unwrap().unwrap().is_deleted;
-            NAMES
-                .iter()
-                .for_each(|name| assert_eq!(is_in_file(name, &text), !is_deleted, "{text} at {name}"));
-        }
-    });
 }
 
 #[test]

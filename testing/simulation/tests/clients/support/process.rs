@@ -61,7 +61,7 @@ fn simulate_cluster(
             .args(["--exact", &name, "--nocapture"])
             .current_dir(disks.path())
             .env_clear()
-            .envs(env::vars_os().filter(|(name, _)| name == "CONCORDAT_LOG"))
+            .envs(env::vars_os().filter(|(name, _)| name == "CONCORDAT_LOG" || name == "CONCORDAT_BUG"))
             .env(RUN, seed.to_string())
             .output()
             .unwrap();

@@ -1,0 +1,363 @@
+//! Which messages a device has, and how far each has come. It follows from what the protocol layer has decrypted, from the outbox and from
+//! the log. The client's timeline is never asked.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
+
+use bytes::Bytes;
+use group_log::EntryId;
+use mls_client::{AnyGroupId, EventKind, Place, app::QueuedMessage, dimls::DgroupMessage};
+
+use super::{
+    format,
+    ledger::{Ledger, Placed, pair},
+    now_ms,
+    reference::{Id, Kind, Message, Reference, Said, Stage, person_of},
+};
+
+/// Begins the id of a plain message whose real one is not known yet.
+pub(super) const UNNAMED: &str = "unnamed ";
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Where {
+    Branch,
+    Log(Placed),
+    /// It was on a branch when the device stopped reading the log, at this entry.
+    Stranded(u64),
+    /// In a DiMLS group.
+    Stream,
+}
+
+/// A message that the device has decrypted, sent or imported.
+#[derive(Debug, Clone)]
+pub(super) struct Held {
+    pub(super) said: Rc<Said>,
+    pub(super) body: Bytes,
+    pub(super) entry: Option<EntryId>,
+    pub(super) place: Where,
+    pub(super) is_imported: bool,
+    /// For an own message, its number in the outbox.
+    number: Option<u64>,
+    /// The entry by which the device had joined the group when the message came.
+    stay: u64,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Unsent {
+    pub(super) said: Rc<Said>,
+    body: Bytes,
+    number: u64,
+    pub(super) has_failed: bool,
+}
+
+/// How a device follows a log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Reading {
+    /// The entry by which it has last joined.
+    stay: u64,
+    /// It has read the entries after this one, up to `last`.
+    pub(super) first: u64,
+    pub(super) last: u64,
+}
+
+pub(super) struct Holdings {
+    device: String,
+    /// In the order of arrival.
+    pub(super) held: Vec<Held>,
+    pub(super) unsent: Vec<Unsent>,
+    pub(super) groups: BTreeMap<AnyGroupId, Reading>,
+    /// The groups that the device has left since the last look at their outboxes.
+    ended: BTreeSet<AnyGroupId>,
+    deleted_elsewhere: BTreeSet<Id>,
+    /// The conversations in which something has changed since they were last compared.
+    pub(super) changed: BTreeSet<String>,
+}
+
+impl Holdings {
+    pub(super) fn new(device: &str) -> Self {
+        let (held, unsent, groups, ended, deleted_elsewhere, changed) = Default::default();
+        Holdings { device: device.into(), held, unsent, groups, ended, deleted_elsewhere, changed }
+    }
+
+    fn touch(&mut self, ledger: &Ledger, group: &AnyGroupId) {
+        self.changed.insert(ledger.conversations[group].clone());
+    }
+
+    fn keep(&mut self, ledger: &Ledger, said: Said, body: Bytes, entry: Option<EntryId>, place: Where) {
+        let is_authentic = ledger.written.contains(&(said.sender.clone(), body.clone()));
+        assert!(is_authentic, "{} has a message that its sender never wrote: {said:?}", self.device);
+        let is_this = |own: &Unsent| own.body == body && own.said.group == said.group && !own.has_failed;
+        let own = self.unsent.iter().position(is_this).filter(|_| said.sender == self.device);
+        let number = own.map(|index| self.unsent.remove(index).number);
+        self.touch(ledger, &said.group);
+        let stay = self.groups.get(&said.group).map_or(0, |reading| reading.stay);
+        self.held.push(Held { said: said.into(), body, entry, place, is_imported: false, number, stay });
+    }
+
+    pub(super) fn hear(&mut self, ledger: &Ledger, group: &AnyGroupId, event: EventKind) {
+        let reading = *self.groups.entry(group.clone()).or_default();
+        match event {
+            EventKind::MessageReceived { place, body, .. } | EventKind::MessageSent { place, body, .. } => {
+                let (log, body) = (&ledger.logs[group], Bytes::from(body));
+                let id = match place {
+                    Place::Canonical { seq } => log.canonical[&seq],
+                    Place::Branch { entry } | Place::Side { entry, .. } => entry,
+                };
+                let (sender, first) = (&ledger.entries[&id].author, &ledger.entries[&id].first);
+                let said = match ledger.plain.get(&body) {
+                    Some(is_quiet) if log.is_demls => format::plain(
+                        format::plain_id_in_demls(sender, first, &body),
+                        group,
+                        sender,
+                        &body,
+                        *is_quiet,
+                    ),
+                    Some(is_quiet) => {
+                        format::plain(format::plain_id_in_mls(sender, first), group, sender, &body, *is_quiet)
+                    }
+                    None => format::mimi(group, sender, &body, now_ms()),
+                };
+                let place = if matches!(place, Place::Branch { .. }) {
+                    Where::Branch
+                } else {
+                    Where::Log(log.placed[&id])
+                };
+                self.keep(ledger, said, body, Some(id), place);
+            }
+            EventKind::Joined { epoch } => {
+                let first = ledger.start_of(group, epoch);
+                self.groups.insert(group.clone(), Reading { stay: first, first, last: first });
+            }
+            EventKind::EntriesMissed { first, last } => {
+                println!("    {} misses {first} to {last} of {group:?}", self.device);
+                self.read_up_to(ledger, group, first - 1);
+                self.strand(group, last);
+                self.groups.insert(group.clone(), Reading { first: last, last, ..reading });
+            }
+            EventKind::Left { .. } | EventKind::Closed => {
+                let end = ledger.end_of_stay(group, reading.last, &self.device);
+                self.read_up_to(ledger, group, end);
+                // The log can place own messages only behind the removal now.
+                let own = self
+                    .held
+                    .iter()
+                    .filter(|held| held.said.group == *group && matches!(held.place, Where::Branch));
+                self.unsent.extend(own.filter_map(|held| {
+                    let said = match held.said.kind {
+                        Kind::Plain => {
+                            unnamed(group, &held.said.sender, &held.body, held.said.is_quiet).into()
+                        }
+                        _ => held.said.clone(),
+                    };
+                    Some(Unsent { said, body: held.body.clone(), number: held.number?, has_failed: true })
+                }));
+                self.strand(group, end);
+                self.ended.insert(group.clone());
+            }
+            _ => return,
+        }
+        self.touch(ledger, group);
+    }
+
+    fn strand(&mut self, group: &AnyGroupId, seq: u64) {
+        for held in self.held.iter_mut().filter(|held| held.said.group == *group) {
+            if let Where::Branch = held.place {
+                held.place = Where::Stranded(seq);
+            }
+        }
+    }
+
+    /// The device has applied the log up to this entry.
+    pub(super) fn read_up_to(&mut self, ledger: &Ledger, group: &AnyGroupId, last: u64) {
+        let reading = self.groups.entry(group.clone()).or_default();
+        if last <= reading.last {
+            return;
+        }
+        let read = std::mem::replace(&mut reading.last, last) + 1..=last;
+        for held in self.held.iter_mut().filter(|held| held.said.group == *group && !held.is_imported) {
+            let placed = held.entry.and_then(|entry| ledger.logs[group].placed.get(&entry));
+            if let Some(placed) = placed.filter(|placed| read.contains(&placed.position.0)) {
+                held.place = Where::Log(*placed);
+            }
+        }
+        self.touch(ledger, group);
+    }
+
+    pub(super) fn hear_in_stream(&mut self, ledger: &mut Ledger, group: &AnyGroupId, message: DgroupMessage) {
+        let (sender, body) =
+            (String::from_utf8(message.sender.as_bytes().into()).unwrap(), Bytes::from(message.body));
+        let said = if ledger.plain.contains_key(&body) {
+            let said =
+                format::plain(format::plain_id_in_dimls(&sender, message.seq), group, &sender, &body, false);
+            ledger.dimls_ids.insert(said.text.clone(), said.id.clone());
+            said
+        } else {
+            format::mimi(group, &sender, &body, now_ms())
+        };
+        self.keep(ledger, said, body, None, Where::Stream);
+    }
+
+    /// Compares a group's outbox with the last look at it. What has left it unsent was taken back by the user, or has failed.
+    pub(super) fn see_outbox(
+        &mut self,
+        ledger: &mut Ledger,
+        group: &AnyGroupId,
+        waiting: &[QueuedMessage],
+        is_taken_back: bool,
+    ) {
+        let has_ended = self.ended.remove(group);
+        let is_queued = |own: &Unsent| own.said.group == *group && !own.has_failed;
+        let is_gone =
+            |own: &mut Unsent| is_queued(own) && waiting.iter().all(|queued| queued.id != own.number);
+        for gone in Vec::from_iter(self.unsent.extract_if(.., is_gone)) {
+            self.touch(ledger, group);
+            if is_taken_back || gone.said.expires_ms.is_some_and(|at| at <= now_ms()) {
+                continue;
+            }
+            if let AnyGroupId::Dimls(_) = group {
+                let Unsent { said, body, number, .. } = gone;
+                let (place, number) = (Where::Stream, Some(number));
+                self.held.push(Held { said, body, entry: None, place, is_imported: false, number, stay: 0 });
+            } else {
+                let is_direct = pair(&ledger.conversations[group]).is_some();
+                assert!(
+                    has_ended || is_direct,
+                    "{} is a member, but has dropped {:?}",
+                    self.device,
+                    gone.said
+                );
+                self.unsent.push(Unsent { has_failed: true, ..gone });
+            }
+        }
+        for queued in waiting {
+            if !self.unsent.iter().any(|own| is_queued(own) && own.number == queued.id) {
+                let body = Bytes::copy_from_slice(&queued.data);
+                let said = match ledger.plain.get(&body) {
+                    Some(is_quiet) => unnamed(group, &self.device, &body, *is_quiet),
+                    None => format::mimi(group, &self.device, &body, now_ms()),
+                };
+                ledger.written.insert((self.device.clone(), body.clone()));
+                self.unsent.push(Unsent { said: said.into(), body, number: queued.id, has_failed: false });
+                self.touch(ledger, group);
+            }
+        }
+    }
+
+    /// The user has retried or discarded these failed messages.
+    pub(super) fn take_back(&mut self, ids: &[Id]) {
+        self.unsent.retain(|own| !(own.has_failed && ids.contains(&own.said.id)));
+    }
+
+    /// Whether the device has a message only since it last joined a group.
+    pub(super) fn came_with_invitation(&self, group: &AnyGroupId, id: &str) -> bool {
+        let copies = || self.held.iter().filter(|held| held.said.id == id && held.said.group == *group);
+        let is_new = |held: &Held| !held.is_imported && held.stay == self.groups[group].stay;
+        let was_replaced =
+            |old: &Held| old.is_imported && copies().any(|held| is_new(held) && held.entry == old.entry);
+        copies().any(is_new) && copies().all(|held| is_new(held) || was_replaced(held))
+    }
+
+    /// An invitation was declined. Edits and deletions of the messages that stay are not undone.
+    pub(super) fn decline(&mut self, ledger: &Ledger, group: &AnyGroupId) {
+        let stay = self.groups[group].stay;
+        let is_new = |held: &mut Held| held.said.group == *group && !held.is_imported && held.stay == stay;
+        let new = Vec::from_iter(self.held.extract_if(.., is_new));
+        let stays = BTreeSet::from_iter(self.held.iter().map(|held| held.said.id.clone()));
+        let changes_history = |held: &Held| match &held.said.kind {
+            Kind::Edit { target, .. } | Kind::Deletion { target } => stays.contains(target),
+            _ => false,
+        };
+        self.held.extend(new.into_iter().filter(changes_history));
+        self.touch(ledger, group);
+    }
+
+    /// Adds what another device has of a conversation, apart from its outbox.
+    pub(super) fn import(&mut self, ledger: &Ledger, conversation: &str, from: &Holdings) {
+        let source = from.reference(ledger, conversation);
+        self.deleted_elsewhere.extend(source.deleted().map(|deleted| deleted.id.clone()));
+        for held in from.held.iter().filter(|held| ledger.conversations[&held.said.group] == conversation) {
+            // An import skips what the device has.
+            let is_known = self.held.iter().any(|own| own.entry.is_some() && own.entry == held.entry);
+            if !is_known && from.message(ledger, held).by_member {
+                self.held.push(Held { is_imported: true, number: None, ..held.clone() });
+            }
+        }
+        self.changed.insert(conversation.into());
+    }
+
+    fn message(&self, ledger: &Ledger, held: &Held) -> Message {
+        let (group, sender) = (&held.said.group, &held.said.sender);
+        let read = self.groups.get(group).map_or(0, |reading| reading.last);
+        let mut message = Message {
+            said: held.said.clone(),
+            stage: Stage::Final,
+            by_member: true,
+            by_admin: ledger.is_admin(group, read, sender),
+            position: None,
+            time_ms: None,
+            lane: group.to_string(),
+        };
+        match held.place {
+            Where::Branch => message.stage = Stage::Provisional,
+            Where::Log(Placed { position, time_ms, .. }) => {
+                message.position = Some(position);
+                // A device learns the position of its own message before it has read the log up to there.
+                if position.0 <= read || held.is_imported {
+                    message.time_ms = Some(time_ms);
+                    message.by_admin = ledger.is_admin(group, position.0, sender);
+                    message.by_member =
+                        ledger.is_member(group, position.0, &ledger.entries[&held.entry.unwrap()]);
+                }
+            }
+            Where::Stranded(seq) => {
+                (message.position, message.by_member) = (Some((seq, usize::MAX)), held.number.is_none());
+                message.by_admin = ledger.is_admin(group, seq - 1, sender);
+            }
+            Where::Stream => {
+                if let Some(id) =
+                    ledger.dimls_ids.get(&held.said.text).filter(|_| held.said.kind == Kind::Plain)
+                {
+                    message.said = format::plain(id.clone(), group, sender, &held.body, false).into();
+                }
+                // The test does not see at which moment an own message leaves the outbox.
+                if held.is_imported {
+                    message.lane = message.id.clone();
+                } else if *sender == self.device {
+                    message.lane = "own".into();
+                }
+            }
+        }
+        message
+    }
+
+    pub(super) fn reference(&self, ledger: &Ledger, conversation: &str) -> Reference {
+        let belongs = |said: &Said| ledger.conversations[&said.group] == conversation;
+        let mut held = Vec::from_iter(self.held.iter().filter(|held| belongs(&held.said)));
+        held.sort_by_key(|held| held.is_imported);
+        let mut messages = Vec::from_iter(held.into_iter().map(|held| self.message(ledger, held)));
+        messages.sort_by_key(|message| (message.stage, message.position));
+        let mut unsent = Vec::from_iter(self.unsent.iter().filter(|own| belongs(&own.said)));
+        unsent.sort_by_key(|own| own.number);
+        messages.extend(unsent.into_iter().map(|Unsent { said, has_failed, .. }| Message {
+            said: said.clone(),
+            stage: if *has_failed { Stage::Failed } else { Stage::Queued },
+            by_member: true,
+            by_admin: ledger.is_admin(&said.group, self.groups[&said.group].last, &self.device),
+            position: None,
+            time_ms: None,
+            lane: if let AnyGroupId::Dimls(_) = said.group { "own".into() } else { said.group.to_string() },
+        }));
+        Reference::new(person_of(&self.device), messages, self.deleted_elsewhere.clone(), now_ms())
+    }
+
+    /// The conversations of which the device has a group or an archive.
+    pub(super) fn conversations(&self, ledger: &Ledger) -> BTreeSet<String> {
+        self.groups.keys().map(|group| ledger.conversations[group].clone()).collect()
+    }
+}
+
+fn unnamed(group: &AnyGroupId, sender: &str, body: &[u8], is_quiet: bool) -> Said {
+    format::plain(format!("{UNNAMED}{}", body.escape_ascii()), group, sender, body, is_quiet)
+}
