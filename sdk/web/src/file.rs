@@ -48,6 +48,11 @@ pub(crate) fn erase() {
     ERASES.set(true);
 }
 
+/// Whether [`take_changes`] has any blocks.
+pub(crate) fn has_changes() -> bool {
+    STATE.with(|state| !state.borrow().changed.is_empty())
+}
+
 /// The blocks that have changed since this was last asked, and whether [`erase`] was called.
 pub(crate) fn take_changes() -> (Vec<(u32, Bytes)>, bool) {
     let blocks = STATE.with(|state| {

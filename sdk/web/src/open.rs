@@ -25,8 +25,13 @@ pub(crate) struct Open {
 
 impl Open {
     pub(crate) fn new(stored: Bytes, given: Settings) -> Result<Self, Error> {
+        let is_new = stored.is_empty();
         file::mount(stored).map_err(|error| Error::new(ErrorReason::Internal, error))?;
         let mut store = Store::open(Path::new(file::NAME))?;
+        // Only a migration writes here, and it may have erased text.
+        if !is_new && file::has_changes() {
+            file::erase();
+        }
         if Identity::load(&store)?.is_none() {
             Identity::create(
                 &mut store,

@@ -90,25 +90,33 @@ struct ArchivedMessage {
 
 impl App {
     /// Exports the timelines of these groups, or of all, for another device of this person. `key` is 32 random bytes. The archive holds no
-    /// MLS keys, and nothing of the outbox or of invitations.
+    /// MLS keys, and nothing of the outbox or that has come with an unanswered invitation.
     pub fn export_history(&self, key: &[u8], groups: Option<&[Group]>) -> Result<Vec<u8>, Error> {
         let (key, client) = (secret("the key of an archive", key)?, self.client());
         let (mut archive, mut bytes) = (Archive::default(), 0);
         let conversations =
             groups.map_or_else(|| self.conversations(), |groups| self.conversations_of(groups))?;
-        for conversation in conversations.into_iter().filter(|conversation| !conversation.is_invitation) {
+        for conversation in conversations {
             for id in &conversation.group_ids {
                 let group = self.group(id)?;
                 bytes += client.with_store(|store| bounds::bytes(store.db(), &group.id))?;
                 if bytes > MAX_ARCHIVE_BYTES as u64 {
                     return Err(too_large());
                 }
+                let (summary, is_unaccepted) =
+                    (group.summary()?, group.is_unaccepted() && !group.continues_accepted_conversation());
+                let last = if is_unaccepted { summary.stay_seq } else { i64::MAX };
+                let messages =
+                    group.read(|timeline| Ok(archive_up_to(&timeline.reader, &group.id, last)?))?;
+                if is_unaccepted && messages.is_empty() {
+                    continue;
+                }
                 archive.groups.push(ArchivedGroup {
                     id: group.id.as_bytes().into(),
                     kind: GroupKind::from(conversation.kind).tag().into(),
                     name: conversation.name.clone(),
-                    peer: group.summary()?.peer.map(|(peer, _)| peer),
-                    messages: group.read(|timeline| Ok(archive_all(&timeline.reader, &group.id)?))?,
+                    peer: summary.peer.map(|(peer, _)| peer),
+                    messages,
                 });
             }
         }
@@ -210,10 +218,19 @@ impl App {
     }
 }
 
-/// The messages of a group as this device shows them: one that a queued or provisional action has deleted or replaced has no body.
-fn archive_all(reader: &Reader<'_>, group: &AnyGroupId) -> Result<Vec<ArchivedMessage>, StoreError> {
+/// The messages of a group as this device shows them: one that a queued or provisional action has deleted or replaced has no body. Of those
+/// behind the local number `last`, only the edits of earlier ones are included, because they have their only text.
+fn archive_up_to(
+    reader: &Reader<'_>,
+    group: &AnyGroupId,
+    last: i64,
+) -> Result<Vec<ArchivedMessage>, StoreError> {
     let (mut all, mut position) = (Vec::new(), 0);
     for message in rows::all(reader.rows.db, group)? {
+        let is_earlier = |item: Message| message.header.kind == Kind::Edit && item.order.1 <= last;
+        if message.order.1 > last && !reader.item(&message.header.id)?.is_some_and(is_earlier) {
+            continue;
+        }
         // A provisional message has no position yet, and follows the last final one.
         position = if message.is_final() { message.order.0.max(0) } else { position + 1 };
         let erased = message.erased.map_or_else(|| why_hidden(reader, &message), |why| Ok(Some(why)))?;

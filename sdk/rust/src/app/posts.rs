@@ -1,6 +1,6 @@
 //! Writing to a timeline: posts, reactions, edits and deletions. Each call stores its message and returns, so all of them work offline.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use group_log::roles::Role;
 
@@ -20,6 +20,7 @@ use crate::{
     store::{
         outbox::{self, Special},
         pages::Reader,
+        timeline,
     },
 };
 
@@ -159,22 +160,53 @@ impl Group {
     /// Queues again what has failed of the item with this id: the message itself, or this device's edits, deletion and reactions. A message
     /// gets a new id if its direct conversation continues in another group.
     pub async fn retry(&self, id: &str) -> Result<(), Error> {
-        let (failed, group, mut new_ids) =
-            (self.failed(id)?, self.recipient()?, std::collections::BTreeMap::new());
-        for message in &failed {
-            match message.content() {
-                None => _ = group.queue(message.body.clone(), message.is_quiet)?,
-                Some(mut content) => {
-                    content.room_uri = content.room_uri.map(|_| content::room_uri(&group.id));
-                    for named in content.replaces.iter_mut().chain(&mut content.in_reply_to) {
-                        *named = *new_ids.get(named).unwrap_or(named);
-                    }
-                    new_ids.insert(message.header.id, group.write(content, message.is_quiet).await?);
-                }
+        let (failed, group) = (self.failed(id)?, self.recipient()?);
+        for (message, content) in self.read(|timeline| group.rewrite_failed(&timeline.reader))? {
+            if !failed.iter().any(|failed| failed.header.id == message.header.id) {
+                continue;
             }
-            self.take_back(message)?;
+            let new_id = match content {
+                None => group.queue(message.body.clone(), message.is_quiet).map(|_| None)?,
+                Some(content) => Some(group.write(content, message.is_quiet).await?),
+            };
+            self.take_back(&message)?;
+            if let Some(new_id) = new_id.filter(|new_id| *new_id != message.header.id) {
+                self.app.client().write_timeline(|db| timeline::note_new_id(db, &message, &new_id))?;
+            }
         }
         Ok(())
+    }
+
+    /// The failed messages of a conversation, each with the content that it has in this group. That names the others by the ids that they
+    /// have or will have here, so they can be retried in any order.
+    fn rewrite_failed(&self, reader: &Reader<'_>) -> Result<Vec<(Message, Option<Content>)>, Error> {
+        let (mut all, mut new_ids) = (Vec::new(), BTreeMap::new());
+        for message in reader.unsent.iter().filter(|message| matches!(message.stage, Stage::Failed { .. })) {
+            let mut content = message.content();
+            if let Some(content) = &mut content {
+                let new_id = |id: MessageId| {
+                    let retried = reader.rows.find(&id)?.filter(|row| row.header.kind == Kind::Ignored);
+                    Ok::<_, Error>(
+                        new_ids
+                            .get(&id)
+                            .copied()
+                            .or(retried.and_then(|row| row.header.target_id()))
+                            .unwrap_or(id),
+                    )
+                };
+                content.room_uri = content.room_uri.as_ref().map(|_| content::room_uri(&self.id));
+                for named in content.replaces.iter_mut().chain(&mut content.in_reply_to) {
+                    *named = new_id(*named)?;
+                }
+                if let Ok(root) = content.topic[..].try_into() {
+                    content.topic = new_id(MessageId(root))?.0.into();
+                }
+                new_ids
+                    .insert(message.header.id, Header::of(&self.id, &message.sender, &content.encode()).id);
+            }
+            all.push((message.clone(), content));
+        }
+        Ok(all)
     }
 
     /// Deletes what has failed of the item with this id. A failed message leaves the timeline.

@@ -9,7 +9,7 @@ use crate::{
     MessageId, Store,
     content::{Body, Content, Expiration, Part, Semantics},
     limits::{MAX_HIDDEN_BYTES, MAX_INVITATION_BYTES},
-    model::timeline::{Header, set_version},
+    model::timeline::{Header, Message, last_edit, set_version},
     store::{
         StoreError, bounds, conversations,
         tests::{STEPS, count_steps, on_disk},
@@ -278,4 +278,37 @@ async fn unanswered_invitations_share_one_limit_that_spares_earlier_history_and_
     assert!(bytes <= MAX_INVITATION_BYTES + 1000, "{bytes}");
     assert!(logs[0].page(Anchor::Newest, 99).starts_with("!history x"));
     assert_eq!(logs[2].page(Anchor::Newest, 9), "hello");
+}
+
+#[tokio::test]
+async fn one_member_cannot_push_out_the_hidden_rows_that_the_messages_of_others_need() {
+    let log = Log::new(&ann(), 1);
+    let post = log.post("at 12");
+    let edit = log.replace("bob", post, Some("at 1"));
+    let reply = Content { in_reply_to: Some(edit), ..log.content("cy", Part::text(Part::RENDER, "fine")) };
+    let reply = log.add("cy", &reply);
+    log.replace("bob", post, Some("at 2"));
+    for number in 0..10u8 {
+        log.add_bytes(&format!("eve;device={number}"), &[number], true);
+    }
+    log.with_db(|db| bounds::keep_newest(db, &log.0.id, 3));
+    assert_eq!(log.0.item(&reply.to_string()).unwrap().unwrap().quote.unwrap().text, "at 2");
+}
+
+#[test]
+fn an_edit_without_a_version_replaces_only_those_of_other_groups_that_are_older() {
+    let edit = |group: u8, position, time_ms, version| Message {
+        order: (position, position),
+        time_ms,
+        ..Message::new(
+            AnyGroupId::Logged(GroupId::new(vec![group]).unwrap()),
+            Header { version, ..Header::plain(MessageId([group; 32])) },
+            Vec::new(),
+            Vec::new(),
+        )
+    };
+    for (unversioned_ms, winner) in [(10, 2), (30, 1)] {
+        let edits = [edit(1, 50, unversioned_ms, None), edit(2, 3, 20, Some(20))];
+        assert_eq!(last_edit(&edits).unwrap().header.id, MessageId([winner; 32]));
+    }
 }

@@ -13,13 +13,14 @@ use concordat_proto::gateway::v1::GetTimeRequest;
 use group_log::GroupId;
 use rusqlite::Connection;
 use tokio::sync::{Notify, watch};
+use tonic::Code;
 
 use super::{Client, Context, Update, UpdateEvent, lock};
 use crate::{
     content::Content,
     error::Error,
     limits::{BACKOFF_MAX, BACKOFF_MIN, EXPIRY_CHECK_INTERVAL, INDEX_DELAY, TIME_WAIT},
-    model::{AnyGroupId, MessageId, StoreError, timeline::service_time},
+    model::{AnyGroupId, ConnectionState, MessageId, StoreError, timeline::service_time},
     runtime::{Instant, sleep, timeout},
     store::{
         Durability, Store,
@@ -120,10 +121,12 @@ impl Timelines<'_> {
         self.now_ms().saturating_add_signed(self.state.clock_offset_ms.load(Relaxed))
     }
 
+    /// A request that has failed says nothing once there is a connection.
     fn has_asked_for_time(&self) -> bool {
         let last = *lock(&self.state.time_request);
         last.is_some_and(|(was_answered, at, at_ms)| {
             service_time::is_current(was_answered, at.elapsed(), (at_ms, self.now_ms()))
+                && (was_answered || self.inbox().connection_state() != ConnectionState::Online)
         })
     }
 
@@ -133,14 +136,15 @@ impl Timelines<'_> {
             return Ok(());
         }
         let (work, asked, asked_ms) = (self.state, Instant::now(), self.now_ms());
-        let answer =
-            timeout(TIME_WAIT, self.transport().get_time(GetTimeRequest {})).await.ok().and_then(Result::ok);
+        let answer = timeout(TIME_WAIT, self.transport().get_time(GetTimeRequest {})).await.ok();
+        let is_unsupported = matches!(&answer, Some(Err(error)) if error.code == Code::Unimplemented);
+        let answer = answer.and_then(Result::ok);
         // A device that was suspended meanwhile has an old answer.
         let answer =
             answer.filter(|_| service_time::is_current(true, asked.elapsed(), (asked_ms, self.now_ms())));
         let offset = answer.map(|answer| service_time::offset_ms(asked_ms, asked.elapsed(), answer.now_ms));
         let changed = offset.filter(|offset| work.clock_offset_ms.swap(*offset, Relaxed) != *offset);
-        *lock(&work.time_request) = Some((offset.is_some(), Instant::now(), self.now_ms()));
+        *lock(&work.time_request) = Some((offset.is_some() || is_unsupported, Instant::now(), self.now_ms()));
         if let Some(offset) = changed {
             for group in self.client.write_timeline(|db| timeline::set_clock_offset_ms(db, offset))? {
                 self.client.announce(group, Scope::Timeline);
@@ -238,7 +242,13 @@ impl Timelines<'_> {
     pub(super) fn note_next_expiry(&self, store: &Store) {
         // If it cannot be read, the next check finds out why.
         let next = timeline::next_expiry(store.db()).unwrap_or(Some(0));
-        self.state.next_expiry.send_if_modified(|known| std::mem::replace(known, next) != next);
+        self.state.next_expiry.send_if_modified(|known| {
+            // A message has arrived, so the gateway may be back before the connection's state says so.
+            if next.is_some_and(|next| known.is_none_or(|known| next < known)) {
+                lock(&self.state.time_request).take_if(|(was_answered, ..)| !*was_answered);
+            }
+            std::mem::replace(known, next) != next
+        });
         self.state.stored.notify_one();
     }
 }

@@ -3,6 +3,9 @@
 //! Messages are counted in classes, each with a limit of its own, so those that nobody sees never push out the history. Triggers keep the
 //! counts in the table `usage`. A row counts as its body and 256 bytes.
 
+use std::collections::HashMap;
+
+use group_log::person::person_of;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
@@ -15,7 +18,7 @@ use crate::{
         MAX_GROUP_BYTES, MAX_HIDDEN_BYTES, MAX_INVITATION_BYTES, MAX_STORED_MESSAGES, MAX_TOTAL_BYTES,
         TRIM_INTERVAL,
     },
-    model::{AnyGroupId, StoreError},
+    model::{AnyGroupId, StoreError, timeline::Message},
 };
 
 const ROW_BYTES: u64 = 256;
@@ -107,7 +110,12 @@ fn free(
     }
     let goal = bytes(db, group)?.saturating_sub(wanted);
     for class in classes {
-        while bytes(db, group)? > goal && delete_oldest(db, group, *class, 1, after_seq)? > 0 {}
+        for message in least_needed(db, group, *class, wanted / ROW_BYTES + 1, after_seq)? {
+            if bytes(db, group)? <= goal {
+                return Ok(());
+            }
+            delete(db, group, *class, &[message])?;
+        }
     }
     Ok(())
 }
@@ -116,20 +124,48 @@ fn free(
 pub(crate) fn keep_newest(db: &Connection, group: &AnyGroupId, kept: u64) -> Result<usize, StoreError> {
     let (all, mut deleted) = (usage(db, group)?, 0);
     for class in LEAST_VALUABLE_FIRST {
-        deleted += delete_oldest(db, group, class, all[class as usize].count.saturating_sub(kept), i64::MIN)?;
+        let surplus = all[class as usize].count.saturating_sub(kept);
+        deleted += delete(db, group, class, &least_needed(db, group, class, surplus, i64::MIN)?)?;
     }
     Ok(deleted)
 }
 
-fn delete_oldest(
+/// The oldest `count` messages of a class. Replies and deletions depend on hidden rows, and anybody can send any number of those, so they
+/// are taken from whoever has the most.
+fn least_needed(
     db: &Connection,
     group: &AnyGroupId,
     class: Class,
     count: u64,
     after_seq: i64,
-) -> Result<usize, StoreError> {
+) -> Result<Vec<Message>, StoreError> {
     let which = "INDEXED BY messages_by_class WHERE group_id = ?1 AND class = ?2 AND seq > ?3 ORDER BY position, seq LIMIT ?4";
-    let oldest = rows::select(db, which, params![group.key(), class as u8, after_seq, clamp(count)])?;
+    let oldest = |limit| rows::select(db, which, params![group.key(), class as u8, after_seq, clamp(limit)]);
+    if class != Class::Hidden || count == 0 {
+        return oldest(count);
+    }
+    let (mut totals, mut ranked) = (HashMap::<Vec<u8>, u64>::new(), Vec::new());
+    for message in oldest(u64::MAX)?.into_iter().rev() {
+        let total = totals.entry(person_of(&message.sender).into()).or_default();
+        *total += message.size as u64 + ROW_BYTES;
+        ranked.push((*total, message));
+    }
+    ranked.sort_by_key(|(total, _)| *total);
+    Ok(ranked
+        .into_iter()
+        .rev()
+        .take(count.try_into().unwrap_or(usize::MAX))
+        .map(|(_, message)| message)
+        .collect())
+}
+
+/// Deletes messages of a class with their edits and reactions. Returns how many of them it could delete.
+fn delete(
+    db: &Connection,
+    group: &AnyGroupId,
+    class: Class,
+    messages: &[Message],
+) -> Result<usize, StoreError> {
     let mut delete = db.prepare_cached(
         "DELETE FROM messages WHERE group_id = ?1 AND seq = ?2 AND NOT resend AND NOT (place = 1 AND item IS NOT NULL) RETURNING log_seq",
     )?;
@@ -141,10 +177,10 @@ fn delete_oldest(
         None => Ok(false),
     };
     let (rows, mut deleted) = (Rows::of(db, group)?, 0);
-    for message in oldest {
+    for message in messages {
         if delete(group, message.order.1)? {
             deleted += 1;
-            for related in effects::related(&rows, &message)? {
+            for related in effects::related(&rows, message)? {
                 delete(&related.group, related.order.1)?;
             }
         }

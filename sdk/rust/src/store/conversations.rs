@@ -137,12 +137,14 @@ pub(super) fn note_record(
     Ok(())
 }
 
-/// This device has been invited. What it has of the group until now is history, which the answer to the invitation does not touch.
+/// This device has been invited. What it has of the group until now is history, which the answer to the invitation does not touch. What has
+/// come with an earlier invitation that the user never accepted is not, or else each new invitation would get around the limit.
 pub(crate) fn begin_stay(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
     ensure(db, group)?;
     db.execute(
         "UPDATE conversations SET stay_seq = ?2, stay_bytes = ?3,
-             stay_position = (SELECT coalesce(max(position), 0) FROM changes WHERE group_id = ?1) WHERE group_id = ?1",
+             stay_position = (SELECT coalesce(max(position), 0) FROM changes WHERE group_id = ?1)
+         WHERE group_id = ?1 AND NOT (is_invitation AND (SELECT asks FROM identity))",
         params![group.key(), rows::numbers(db, group)?.1.max(0), timeline::clamp(bounds::bytes(db, group)?)],
     )?;
     Ok(())

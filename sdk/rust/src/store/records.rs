@@ -109,6 +109,9 @@ pub struct GroupRecord {
     /// This client has joined by an external commit, and has not been sent the name since.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) awaits_name: bool,
+    /// When this client joined by its own clock, in milliseconds since 1970. 0 for the creator, and if an older version has joined.
+    #[serde(default)]
+    pub(crate) joined_ms: u64,
     /// The keys of the members are among the known ones: only new ones have to be added.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) has_known_keys: bool,
@@ -366,6 +369,7 @@ impl GroupRecord {
             provisional_names: Vec::new(),
             newest_member_epoch: 0,
             awaits_name: false,
+            joined_ms: 0,
             has_known_keys: false,
             has_admin_history: false,
             successor: Vec::new(),

@@ -300,6 +300,16 @@ pub(crate) fn decided(
     effects::apply(&rows, &Message { stage: Stage::Final, ..original })
 }
 
+/// Keeps the id of a failed message that was queued again in another group, as a hidden row that refers to the new one.
+pub(crate) fn note_new_id(db: &Connection, failed: &Message, new_id: &MessageId) -> Result<(), StoreError> {
+    let number = rows::numbers(db, &failed.group)?.0.min(0) - 1;
+    db.execute(
+        "INSERT OR IGNORE INTO messages (group_id, seq, epoch, sender, body, item_id, kind, target, erased) VALUES (?1, ?2, 0, ?3, x'', ?4, 5, ?5, 4)",
+        params![failed.group.key(), number, failed.sender, failed.header.id.0, new_id.0],
+    )?;
+    Ok(())
+}
+
 /// Notes that plaintext was removed. A host that keeps old blocks of the database drops them when this count changes.
 pub(crate) fn count_erasure(db: &Connection) -> Result<(), StoreError> {
     db.prepare_cached("UPDATE identity SET erasures = erasures + 1")?.execute([])?;

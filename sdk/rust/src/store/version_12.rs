@@ -38,8 +38,8 @@ pub(super) fn migrate(db: &Connection) -> Result<(), StoreError> {
         let Ok(group) = GroupId::new(group) else { continue };
         let Ok(Some(record)) = groups::read_record(db, &group) else { continue };
         let key = AnyGroupId::from(&group);
-        conversations::note_record(db, &key, &record)?;
         conversations::begin_stay(db, &key)?;
+        conversations::note_record(db, &key, &record)?;
         // The messages of the present stay begin behind the end of the last one.
         db.execute(
             "UPDATE conversations SET (stay_seq, stay_position) = (SELECT coalesce(max(seq), 0), coalesce(max(position), 0) FROM messages

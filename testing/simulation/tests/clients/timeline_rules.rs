@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use mls_client::{
-    Client, DEFAULT_CIPHERSUITE, Identity, Options, Role, Security, Store,
+    Client, DEFAULT_CIPHERSUITE, Identity, KeyPolicy, Options, Role, Security, Store, Transport,
     app::{
-        App, Delivery, ErrorReason, Group, GroupKind, GroupStatus, Invitations, NewGroup, Search, Settings,
-        TimelineChangeKind, TimelineQuery,
+        App, Delivery, ErrorReason, Group, GroupKind, GroupStatus, Invitations, NewGroup, Post, Search,
+        Settings, TimelineChangeKind, TimelineQuery,
     },
     dimls::remote::Remote,
 };
@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use crate::{
     branches::story::{at_three_sites, heal, story},
     support::{Service, id, simulate, until},
+    timeline_model::WrongClock,
     timelines::{exchange, handles, is_in_file, items, running, texts},
 };
 
@@ -22,11 +23,25 @@ const KINDS: [GroupKind; 2] = [GroupKind::Mls, GroupKind::Demls];
 
 /// An app that does nothing in the background, so that a test decides when it reads and sends.
 async fn idle(service: &Service, name: &str, invitations: Invitations) -> App {
+    let transport = Arc::new(service.transport(name, 0).gateway().clone());
+    let app = new_app(service, name, invitations, transport, 0);
+    app.client().publish_key_packages().await.unwrap();
+    app
+}
+
+fn new_app(
+    service: &Service,
+    name: &str,
+    invitations: Invitations,
+    transport: Arc<dyn Transport>,
+    clock_ahead_ms: i64,
+) -> App {
     let mut store = Store::in_memory().unwrap();
     Identity::create(&mut store, id(name), DEFAULT_CIPHERSUITE).unwrap();
-    let transport = Arc::new(service.transport(name, 0).gateway().clone());
-    let client = Client::new(store, transport, Options::default(), service.rng.fork()).unwrap();
-    client.publish_key_packages().await.unwrap();
+    let (rng, clock) = (service.rng.fork(), Arc::new(WrongClock(clock_ahead_ms)));
+    let client =
+        Client::with_key_policy(store, transport, Options::default(), rng, KeyPolicy::default(), clock)
+            .unwrap();
     let mut settings = Settings::default();
     settings.invitations = invitations;
     App::new(client, Remote::new("http://127.0.0.1:1", &id(name), &Security::default()).unwrap(), settings)
@@ -143,13 +158,24 @@ fn declining_a_second_invitation_keeps_the_first_history() {
         for kind in KINDS {
             let (anns, bobs) = pair(&ann, &bob, kind).await;
             bobs.accept().unwrap();
-            say(&anns, "old").await;
-            anns.remove(&["bob"]).await.unwrap();
-            bob.sync().await.unwrap();
-            anns.invite(&["bob"]).await.unwrap();
-            say(&anns, "new").await;
-            bob.sync().await.unwrap();
-            assert_eq!(texts(&bobs), ["old", "new"]);
+            let old = say(&anns, "odl").await;
+            // What comes with an invitation that is withdrawn and repeated is no history either.
+            for text in ["new", "newer"] {
+                anns.remove(&["bob"]).await.unwrap();
+                bob.sync().await.unwrap();
+                anns.invite(&["bob"]).await.unwrap();
+                anns.edit(&old, "old").await.unwrap();
+                say(&anns, text).await;
+                bob.sync().await.unwrap();
+            }
+            assert_eq!(texts(&bobs), ["old", "new", "newer"]);
+            let hits = ["old", "new"].map(|text| bobs.search(&Search::new(text)).unwrap().hits.len());
+            assert_eq!(hits, [1, 0]);
+            let phone =
+                new_app(service, "bob;device=phone", Invitations::Ask, service.transport("bob", 0), 0);
+            let archive = bob.export_history(&[7; 32], Some(std::slice::from_ref(&bobs))).unwrap();
+            phone.import_history(&archive, &[7; 32]).unwrap();
+            assert_eq!(texts(&phone.handle(bobs.id().clone())), ["old"]);
             bobs.decline().await.unwrap();
             assert_eq!(texts(&bobs), ["old"]);
             assert!(
@@ -172,16 +198,25 @@ fn a_direct_message_reaches_both_people_or_fails_and_a_deletion_follows_into_the
             bob.sync().await.unwrap();
             let bobs = bob.handle(anns.id().clone());
             bobs.leave().await.unwrap();
-            let unsent = say(&anns, "are you there?").await;
+            let unsent = anns.post("are you there?").await.unwrap();
+            let reply =
+                Post { reply_to: Some(unsent.clone()), thread: Some(unsent.clone()), ..Post::from("well?") };
+            let replies = [anns.post(reply.clone()).await.unwrap(), anns.post(reply).await.unwrap()];
+            anns.flush().await.unwrap();
             assert_eq!(failure(&anns, &unsent), Some(ErrorReason::NotAMember));
             assert_eq!(anns.post("hello?").await.unwrap_err().reason, ErrorReason::NotAMember);
 
             ann.direct(names[1], kind).await.unwrap();
-            anns.retry(&unsent).await.unwrap();
+            for id in [&replies[0], &unsent, &replies[1]] {
+                anns.retry(id).await.unwrap();
+            }
             anns.delete_message(&code).await.unwrap();
             anns.flush().await.unwrap();
             bob.sync().await.unwrap();
-            assert_eq!([texts(&anns), texts(&bobs)], [["(deleted)", "are you there?"]; 2]);
+            assert_eq!([texts(&anns), texts(&bobs)], [["(deleted)", "well?", "are you there?", "well?"]; 2]);
+            let [_, first, root, second] = &items(&bobs)[..] else { panic!() };
+            assert_eq!([&first.reply_to, &second.reply_to], [&Some(root.id.clone()); 2]);
+            assert_eq!((root.thread_replies, anns.item(&unsent).unwrap().unwrap().id), (2, root.id.clone()));
         }
     });
 }
@@ -225,6 +260,14 @@ fn a_timeline_has_who_joined_left_or_was_removed_and_new_names_on_request() {
                 assert_eq!(shown, expected, "{kind:?}");
                 assert_eq!(texts(group), ["welcome", "goodbye"]);
             }
+            let newcomer = idle(service, &format!("eve{kind:?}"), Invitations::Accept).await;
+            bobs.invite(&[&newcomer.person()]).await.unwrap();
+            bobs.flush().await.unwrap();
+            newcomer.sync().await.unwrap();
+            let group = newcomer.handle(anns.id().clone());
+            let changes = group.load(&query).unwrap().items.into_iter().filter_map(|item| item.change);
+            assert_eq!(Vec::from_iter(changes.map(|change| change.kind)), [Joined]);
+            assert_eq!(group.state().unwrap().name.as_deref(), Some("Harbour"));
         }
     });
 }
@@ -269,5 +312,24 @@ fn notifications_have_only_what_is_still_there_and_unread_and_each_message_once(
             || Vec::from_iter(phone.take_notifications().unwrap().into_iter().map(|found| found.item.text));
         assert_eq!(notified(), ["at one", "sorry"]);
         assert!(notified().is_empty());
+    });
+}
+
+#[test]
+fn a_device_with_a_fast_clock_that_starts_offline_keeps_a_message_that_has_not_expired() {
+    simulate(async |service| {
+        let (ann, line) = (idle(service, "ann", Invitations::Accept).await, service.transport("bob", 0));
+        let bob = new_app(service, "bob", Invitations::Accept, line.clone(), 3_600_000);
+        bob.client().publish_key_packages().await.unwrap();
+        let (anns, bobs) = pair(&ann, &bob, GroupKind::Mls).await;
+        anns.post(Post { expires_in: Some(Duration::from_secs(1800)), ..Post::from("the door code") })
+            .await
+            .unwrap();
+        say(&anns, "got it?").await;
+        line.faults().is_offline = true;
+        _ = bob.start().await;
+        sleep(Duration::from_secs(2)).await;
+        line.faults().is_offline = false;
+        until("both are shown", || texts(&bobs) == ["the door code", "got it?"]).await;
     });
 }

@@ -14,11 +14,8 @@ use crate::{
         name::LAST_TIME,
         timeline::{Change, ChangeKind},
     },
-    store::{Notice, OutboxItem, OutboxKind, Status, outbox::Special, timeline},
+    store::{Notice, OutboxItem, OutboxKind, Status, outbox::Special},
 };
-
-/// A name counts as new for so long after its version, which is a time.
-const RECENT_NAME_MS: i64 = 60_000;
 
 /// What the head of the log says about a name that was given in an earlier state, or on a branch.
 pub(crate) struct Judgement {
@@ -63,11 +60,9 @@ impl Base {
         }
     }
 
-    /// The first name that a newcomer is sent may be old, and is then no item of the timeline.
+    /// A newcomer is sent the name again. If its version, which is a time, is from before the client joined, it is no item of the timeline.
     fn set_name(&mut self, name: SharedName, by: &[u8]) {
-        let is_repeated = self.record.epoch == self.record.joined_epoch
-            && self.record.inviter.is_some()
-            && timeline::clamp(name.version) < timeline::now_ms() - RECENT_NAME_MS;
+        let is_repeated = name.version < self.record.joined_ms;
         if self.record.name.as_ref().map_or(!is_repeated, |held| held.text != name.text) {
             self.note_changes([Change {
                 kind: ChangeKind::Renamed,

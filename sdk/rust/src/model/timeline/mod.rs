@@ -189,10 +189,11 @@ impl Message {
 }
 
 /// The edit that wins among some by one author: the one with the highest version. An edit without a version, from an older client or another
-/// implementation, replaces all that are in front of it in the log.
+/// implementation, replaces all that are in front of it in the log. The logs of several groups are merged by time.
 pub(crate) fn last_edit<'a>(edits: impl IntoIterator<Item = &'a Message>) -> Option<&'a Message> {
     let mut edits = Vec::from_iter(edits);
-    edits.sort_by_key(|edit| edit.order);
+    let is_one_log = edits.iter().all(|edit| edit.group == edits[0].group);
+    edits.sort_by_key(|edit| (if is_one_log { 0 } else { edit.merge_key() }, edit.order));
     let first = edits.iter().rposition(|edit| edit.header.version.is_none()).unwrap_or_default();
     edits.drain(first..).max_by_key(|edit| (edit.header.version, edit.header.id))
 }

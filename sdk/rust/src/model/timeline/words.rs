@@ -13,7 +13,8 @@ fn is_ignored(c: char) -> bool {
 
 /// The scripts that are written without spaces, and emoji. Each of their characters is a term, and a word is a phrase of them.
 fn stands_alone(c: char) -> bool {
-    matches!(c, '\u{e00}'..='\u{109f}' | '\u{1780}'..='\u{17ff}' | '\u{2600}'..='\u{27bf}' | '\u{3005}' | '\u{3041}'..='\u{30fa}' | '\u{30fc}'
+    matches!(c, '\u{e00}'..='\u{109f}' | '\u{1780}'..='\u{17ff}' | '\u{2300}'..='\u{23ff}' | '\u{2600}'..='\u{27bf}' | '\u{2b00}'..='\u{2bff}'
+        | '\u{3005}' | '\u{3041}'..='\u{30fa}' | '\u{30fc}'
         | '\u{3400}'..='\u{9fff}' | '\u{1f000}'..='\u{3ffff}')
 }
 
@@ -35,7 +36,12 @@ fn base_letters(c: char) -> Option<&'static str> {
 
 /// The terms of a text, separated by spaces.
 pub(crate) fn terms(text: &str) -> String {
-    let (mut terms, mut is_in_word) = (String::new(), false);
+    split(text, ' ')
+}
+
+/// The terms of a text. `gap` stands where the text has spaces or punctuation, and a space between other terms.
+fn split(text: &str, gap: char) -> String {
+    let (mut terms, mut is_in_word, mut is_in_gap) = (String::new(), false, false);
     let decomposed = DecomposingNormalizerBorrowed::new_nfkd().normalize_iter(text.chars());
     for c in decomposed.flat_map(char::to_lowercase).filter(|c| !is_ignored(*c)) {
         // The voicing marks of kana, and the marks within Indic words that Unicode does not count as letters.
@@ -48,26 +54,25 @@ pub(crate) fn terms(text: &str) -> String {
         }
         if is_letter || stands_alone(c) {
             if !(terms.is_empty() || is_in_word && is_letter) {
-                terms.push(' ');
+                terms.push(if is_in_gap { gap } else { ' ' });
             }
             match base_letters(c) {
                 Some(base) => terms.push_str(base),
                 None => terms.push(c),
             }
         }
-        is_in_word = is_letter;
+        (is_in_word, is_in_gap) = (is_letter, !is_letter && !stands_alone(c));
     }
     terms
 }
 
 /// The FTS5 expression that finds the texts with all words of `query`, each as a prefix. `None` if the query has no term.
 pub(crate) fn expression(query: &str) -> Option<String> {
-    let phrase = |terms: String| {
+    let phrase = |terms: &str| {
         let is_whole = terms.rsplit(' ').next().is_some_and(|last| last.starts_with(stands_alone));
         format!("\"{terms}\"{}", if is_whole { "" } else { "*" })
     };
-    let phrases: Vec<_> =
-        query.split_whitespace().map(terms).filter(|terms| !terms.is_empty()).map(phrase).collect();
+    let phrases: Vec<_> = split(query, '\n').lines().map(phrase).collect();
     (!phrases.is_empty()).then(|| phrases.join(" AND "))
 }
 
@@ -93,6 +98,7 @@ mod tests {
     #[test]
     fn each_character_of_a_script_without_spaces_is_a_term() {
         assert_eq!(terms("明日Tokyoで会う"), "明 日 tokyo て\u{3099} 会 う");
+        assert_eq!(expression("東京、明日⭐").unwrap(), r#""東 京" AND "明 日 ⭐""#);
         assert_eq!(expression("明日 tok").unwrap(), r#""明 日" AND "tok"*"#);
     }
 
@@ -100,7 +106,7 @@ mod tests {
     fn a_query_is_never_syntax() {
         assert_eq!(
             expression(r#"a"b OR col:* NEAR("#).unwrap(),
-            r#""a b"* AND "or"* AND "col"* AND "near"*"#
+            r#""a"* AND "b"* AND "or"* AND "col"* AND "near"*"#
         );
         assert_eq!(expression(r#" "" * - "#), None);
     }

@@ -22,7 +22,7 @@ use super::{
 use crate::support::{Service, id};
 
 /// Ahead by so many milliseconds.
-struct WrongClock(i64);
+pub(crate) struct WrongClock(pub(crate) i64);
 
 impl WallClock for WrongClock {
     fn now_ms(&self) -> u64 {

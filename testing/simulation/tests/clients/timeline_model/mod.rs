@@ -15,6 +15,7 @@ mod ledger;
 mod reference;
 mod tap;
 
+pub(crate) use self::device::WrongClock;
 use mls_client::{SystemClock, WallClock};
 
 use self::history::History;

@@ -78,6 +78,7 @@ impl<'a> Work<'a> {
         work.intents.resync();
         work.record.resync = known;
         work.record.join_reason = Some(reason);
+        work.record.joined_ms = timeline::now_ms().unsigned_abs();
         work.record.unconfirmed |= reason == ExternalJoinReason::Invited && is_new_stay;
         work.tell_longer_retention(policy.unwrap_or_default());
         Ok((state, work))
@@ -126,6 +127,7 @@ impl<'a> Work<'a> {
             work.note_changes([Change { kind: ChangeKind::Joined, subject, by: inviter.0.clone() }]);
         }
         work.record.inviter = Some(inviter);
+        work.record.joined_ms = timeline::now_ms().unsigned_abs();
         work.tell_longer_retention(old_policy.unwrap_or_default());
         namespace::write(db, IDENTITY, &before, &after)?;
         Ok((before != after, work))
