@@ -88,8 +88,12 @@ impl Holdings {
     fn keep(&mut self, ledger: &Ledger, said: Said, body: Bytes, entry: Option<EntryId>, place: Where) {
         let is_authentic = ledger.written.contains(&(said.sender.clone(), body.clone()));
         assert!(is_authentic, "{} has a message that its sender never wrote: {said:?}", self.device);
-        let is_this = |own: &Unsent| own.body == body && own.said.group == said.group && !own.has_failed;
-        let own = self.unsent.iter().position(is_this).filter(|_| said.sender == self.device);
+        // The log may turn out to have a message that was taken for failed.
+        let find = |has_failed| {
+            let is_this = |own: &Unsent| own.body == body && own.said.group == said.group;
+            self.unsent.iter().position(|own| is_this(own) && own.has_failed == has_failed)
+        };
+        let own = find(false).or_else(|| find(true)).filter(|_| said.sender == self.device);
         let number = own.map(|index| self.unsent.remove(index).number);
         self.touch(ledger, &said.group);
         let stay = self.groups.get(&said.group).map_or(0, |reading| reading.stay);
