@@ -104,7 +104,7 @@ impl App {
                     return Err(too_large());
                 }
                 let (summary, is_unaccepted) =
-                    (group.summary()?, group.is_unaccepted() && !group.continues_accepted_conversation());
+                    (group.summary()?, conversation.is_invitation && group.is_unaccepted());
                 let last = if is_unaccepted { summary.stay_seq } else { i64::MAX };
                 let messages =
                     group.read(|timeline| Ok(archive_up_to(&timeline.reader, &group.id, last)?))?;

@@ -287,8 +287,8 @@ impl History<'_> {
             })
         };
         let mut names = Vec::from_iter(source.has.conversations(ledger).into_iter().filter(is_settled));
-        let groups = Vec::from_iter(names.iter().map(|name| source.group(ledger, name)));
         names.retain(|name| source.listed(ledger, name).is_some_and(|listed| !listed.is_invitation));
+        let groups = Vec::from_iter(names.iter().map(|name| source.group(ledger, name)));
         println!("{} gives {} an archive of {names:?}", source.name, target.name);
         let key = [7; 32];
         let archive = source.app().export_history(&key, Some(&groups)).unwrap();

@@ -158,6 +158,9 @@ impl Device {
             ledger.follow(service, &group);
             self.has.hear(ledger, &group, kind);
         }
+        self.has
+            .unanswered
+            .retain(|group| app.handle(group.clone()).state().is_ok_and(|state| state.is_unaccepted));
         for (group, heard) in drain(from_streams) {
             if let Heard::Event(dimls::Event::Message(message)) = heard {
                 self.has.hear_in_stream(ledger, &AnyGroupId::Dimls(group), message);

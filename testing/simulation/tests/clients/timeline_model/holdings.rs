@@ -70,6 +70,8 @@ pub(super) struct Holdings {
     pub(super) groups: BTreeMap<AnyGroupId, Reading>,
     /// The groups that the device has left since the last look at their outboxes.
     ended: BTreeSet<AnyGroupId>,
+    /// The groups that the device has joined and the user has not accepted. Another invitation to one continues the stay.
+    pub(super) unanswered: BTreeSet<AnyGroupId>,
     deleted_elsewhere: BTreeSet<Id>,
     /// The conversations in which something has changed since they were last compared.
     pub(super) changed: BTreeSet<String>,
@@ -77,8 +79,17 @@ pub(super) struct Holdings {
 
 impl Holdings {
     pub(super) fn new(device: &str) -> Self {
-        let (held, unsent, groups, ended, deleted_elsewhere, changed) = Default::default();
-        Holdings { device: device.into(), held, unsent, groups, ended, deleted_elsewhere, changed }
+        let (held, unsent, groups, ended, unanswered, deleted_elsewhere, changed) = Default::default();
+        Holdings {
+            device: device.into(),
+            held,
+            unsent,
+            groups,
+            ended,
+            unanswered,
+            deleted_elsewhere,
+            changed,
+        }
     }
 
     fn touch(&mut self, ledger: &Ledger, group: &AnyGroupId) {
@@ -132,7 +143,8 @@ impl Holdings {
             }
             EventKind::Joined { epoch } => {
                 let first = ledger.start_of(group, epoch);
-                self.groups.insert(group.clone(), Reading { stay: first, first, last: first });
+                let stay = if self.unanswered.insert(group.clone()) { first } else { reading.stay };
+                self.groups.insert(group.clone(), Reading { stay, first, last: first });
             }
             EventKind::EntriesMissed { first, last } => {
                 println!("    {} misses {first} to {last} of {group:?}", self.device);
