@@ -244,7 +244,8 @@ pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[NewMessage]) -
 }
 
 /// This device's membership has ended, so the log never decides about the provisional messages here. Those of others stay where they are,
-/// behind entry `log_seq`. Own ones would come behind the removal, and are returned as failed.
+/// behind entry `log_seq`. Own ones would come behind the removal, and are returned as failed. Those of a device that the log has removed
+/// since their epoch are void.
 pub(crate) fn end_provisional(
     db: &Connection,
     group: &GroupId,
@@ -262,6 +263,14 @@ pub(crate) fn end_provisional(
     })?;
     let (numbers, items): (Vec<i64>, Vec<_>) = own.collect::<Result<_, _>>()?;
     numbers.into_iter().try_for_each(|seq| timeline::decided(db, &group.into(), seq, true))?;
+    let mut query = db.prepare_cached(
+        "SELECT seq FROM messages AS m INDEXED BY messages_by_position WHERE group_id = ?1 AND position = ?2 AND NOT is_void
+         AND EXISTS (SELECT 1 FROM departures WHERE group_id = ?1 AND member = m.sender AND epoch > m.epoch)",
+    )?;
+    let void = query.query_map(params![group.as_bytes(), Rank::UNDECIDED.0], |row| row.get(0))?;
+    for seq in void.collect::<Result<Vec<i64>, _>>()? {
+        timeline::decided(db, &group.into(), seq, true)?;
+    }
     history::settle_unseen(db, group, log_seq, rank, false)?;
     Ok(items)
 }

@@ -221,7 +221,7 @@ pub(crate) fn read(db: &Connection, group: &AnyGroupId) -> Result<Vec<OutboxItem
 }
 
 /// A group's outbox and its failed messages, oldest first.
-pub(crate) fn read_with_failed(
+pub(super) fn read_with_failed(
     db: &Connection,
     group: &AnyGroupId,
 ) -> Result<Vec<(OutboxItem, Option<Unsent>)>, StoreError> {
@@ -287,7 +287,9 @@ pub(crate) fn fail(
     item: &OutboxItem,
     why: &Unsent,
 ) -> Result<(), StoreError> {
-    put(db, group, item, Some(why))?;
+    let mut item = item.clone();
+    item.forget_message();
+    put(db, group, &item, Some(why))?;
     db.execute(
         "DELETE FROM outbox WHERE group_id = ?1 AND id IN
          (SELECT id FROM outbox WHERE group_id = ?1 AND failure IS NOT NULL ORDER BY id DESC LIMIT -1 OFFSET ?2)",

@@ -145,9 +145,7 @@ impl BranchWork<'_> {
             messages::mark_for_resend(self.db, &self.group, &id)?;
         }
         // The first copy in the log decides whether the message counts.
-        if let Some((_, number)) =
-            stored.filter(|(old, _)| *old >= rank || (is_original && old.is_estimate()))
-        {
+        if let Some((_, number)) = stored.filter(|(old, _)| *old >= rank) {
             timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), self.is_void(made)?)?;
         }
         Ok(())

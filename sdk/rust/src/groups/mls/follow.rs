@@ -265,14 +265,8 @@ fn proposed(work: &mut GroupWork, entry: &LogEntry, message: &Bytes, me: &Client
 }
 
 fn said(work: &mut GroupWork, entry: &LogEntry, message: &Bytes, me: &ClientId) {
-    if work.record.status != Status::Active {
-        return;
-    }
     // What was sent before this client joined is not for it.
-    if entry.epoch < work.record.joined_epoch {
-        if entry.author.as_ref() == Some(me) {
-            work.from_earlier_stay.push((message.clone(), entry.seq));
-        }
+    if work.record.status != Status::Active || entry.epoch < work.record.joined_epoch {
         return;
     }
     let id = entry_id(&entry.state_id, &Content::Application { message: message.clone() });

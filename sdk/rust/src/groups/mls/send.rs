@@ -3,7 +3,6 @@
 use group_log::{EntryId, flags::Flags};
 use openmls::prelude::Sender;
 use openmls_traits::OpenMlsProvider;
-use rusqlite::Connection;
 
 use super::work::GroupWork;
 use crate::{
@@ -11,7 +10,7 @@ use crate::{
     event::EventKind,
     groups::common::{encode, identity::Identity, work::lost},
     model::{MessageId, Place},
-    store::{NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage, outbox, timeline},
+    store::{NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage, timeline},
 };
 
 /// Makes the MLS message of the outbox item `id`, or makes it again in the current epoch.
@@ -65,22 +64,6 @@ pub(crate) fn sent(work: &mut GroupWork, id: u64, entry: EntryId, seq: u64, me: 
         );
         work.events.push(EventKind::MessageSent { seq, place, epoch, body });
     }
-}
-
-/// A gateway accepts a message for an earlier epoch from a client that was removed and invited again since. If the client has read its removal
-/// before the response, it has taken that message for failed.
-pub(super) fn recover_failed(work: &mut GroupWork, db: &Connection) -> Result<(), Error> {
-    for (message, seq) in std::mem::take(&mut work.from_earlier_stay) {
-        let group = (&work.group).into();
-        let mut all = outbox::read_with_failed(db, &group)?.into_iter();
-        if let Some((item, _)) = all.find(|(item, why)| why.is_some() && item.message == message) {
-            let (id, entry) = (item.id, item.entry_id());
-            outbox::discard(db, &group, id)?;
-            work.outbox.push(item);
-            sent(work, id, entry, seq, &timeline::own_id(db)?);
-        }
-    }
-    Ok(())
 }
 
 /// Adds the message in `entry` to the history.

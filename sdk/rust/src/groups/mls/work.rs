@@ -105,7 +105,6 @@ impl GroupWork {
 
     /// Writes what has changed. Also returns what the next operation can go on with.
     pub(crate) fn save(mut self, db: &Connection) -> Result<(Saved, Option<OpenState>), Error> {
-        super::send::recover_failed(&mut self, db)?;
         self.record.proposals_pending = self.mls.as_ref().is_some_and(MlsGroup::has_pending_proposals);
         let GroupWork { base, provider, mls, mut secrets, old } = self;
         let values = provider.take_touched().then(|| {

@@ -71,6 +71,8 @@ impl History<'_> {
             let entry = &ledger.entries[id];
             let is_due = !entry.flags.has(Flags::NAME)
                 && !placed.is_late
+                // A deletion that a device repeats has no event there.
+                && (log.is_demls || entry.author != device.name)
                 && ledger.readers(entry).members.contains(&device.name)
                 && ledger.fork(group, entry).epoch >= joined;
             (is_due && !firsts.contains(&entry.first))
@@ -170,7 +172,8 @@ impl History<'_> {
     fn assert_failed_messages_are_unsent(&self, device: &Device) {
         for failed in device.has.unsent.iter().map(|own| &own.said) {
             let conversation = &self.ledger.conversations[&failed.group];
-            for other in self.honest().into_iter().map(|at| &self.devices[at]) {
+            let others = self.honest().into_iter().map(|at| &self.devices[at]);
+            for other in others.filter(|other| !other.has.was_undecided_at_removal(&failed.id)) {
                 let reference = other.reference(&self.ledger, conversation);
                 let counted = reference.find(&failed.id).and_then(|message| message.time_ms);
                 assert_eq!(counted, None, "{failed:?} has failed, but counts at {}", other.name);

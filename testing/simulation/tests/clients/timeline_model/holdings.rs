@@ -42,6 +42,8 @@ pub(super) struct Held {
     number: Option<u64>,
     /// The entry by which the device had joined the group when the message came.
     stay: u64,
+    /// If it was provisional when the device was removed: whether it counts there, and whether as an admin's. That is for good.
+    verdict: Option<(bool, bool)>,
 }
 
 #[derive(Debug, Clone)]
@@ -99,16 +101,21 @@ impl Holdings {
     fn keep(&mut self, ledger: &Ledger, said: Said, body: Bytes, entry: Option<EntryId>, place: Where) {
         let is_authentic = ledger.written.contains(&(said.sender.clone(), body.clone()));
         assert!(is_authentic, "{} has a message that its sender never wrote: {said:?}", self.device);
-        // The log may turn out to have a message that was taken for failed.
-        let find = |has_failed| {
-            let is_this = |own: &Unsent| own.body == body && own.said.group == said.group;
-            self.unsent.iter().position(|own| is_this(own) && own.has_failed == has_failed)
-        };
-        let own = find(false).or_else(|| find(true)).filter(|_| said.sender == self.device);
+        let is_this = |own: &Unsent| own.body == body && own.said.group == said.group && !own.has_failed;
+        let own = self.unsent.iter().position(is_this).filter(|_| said.sender == self.device);
         let number = own.map(|index| self.unsent.remove(index).number);
         self.touch(ledger, &said.group);
         let stay = self.groups.get(&said.group).map_or(0, |reading| reading.stay);
-        self.held.push(Held { said: said.into(), body, entry, place, is_imported: false, number, stay });
+        self.held.push(Held {
+            said: said.into(),
+            body,
+            entry,
+            place,
+            is_imported: false,
+            number,
+            stay,
+            verdict: None,
+        });
     }
 
     pub(super) fn hear(&mut self, ledger: &Ledger, group: &AnyGroupId, event: EventKind) {
@@ -169,6 +176,13 @@ impl Holdings {
                     };
                     Some(Unsent { said, body: held.body.clone(), number: held.number?, has_failed: true })
                 }));
+                let is_provisional =
+                    |held: &&mut Held| held.said.group == *group && matches!(held.place, Where::Branch);
+                for held in self.held.iter_mut().filter(is_provisional) {
+                    let entry = &ledger.entries[&held.entry.unwrap()];
+                    let counts = held.number.is_none() && !ledger.has_removed_author(group, end - 1, entry);
+                    held.verdict = Some((counts, ledger.is_admin(group, end - 1, &entry.author)));
+                }
                 self.strand(group, end);
                 self.ended.insert(group.clone());
             }
@@ -235,7 +249,16 @@ impl Holdings {
             if let AnyGroupId::Dimls(_) = group {
                 let Unsent { said, body, number, .. } = gone;
                 let (place, number) = (Where::Stream, Some(number));
-                self.held.push(Held { said, body, entry: None, place, is_imported: false, number, stay: 0 });
+                self.held.push(Held {
+                    said,
+                    body,
+                    entry: None,
+                    place,
+                    is_imported: false,
+                    number,
+                    stay: 0,
+                    verdict: None,
+                });
             } else {
                 let is_direct = pair(&ledger.conversations[group]).is_some();
                 assert!(
@@ -264,6 +287,10 @@ impl Holdings {
     /// The user has retried or discarded these failed messages.
     pub(super) fn take_back(&mut self, ids: &[Id]) {
         self.unsent.retain(|own| !(own.has_failed && ids.contains(&own.said.id)));
+    }
+
+    pub(super) fn was_undecided_at_removal(&self, id: &str) -> bool {
+        self.held.iter().any(|held| held.said.id == id && held.verdict.is_some())
     }
 
     /// Whether the device has a message only since it last joined a group.
@@ -344,6 +371,9 @@ impl Holdings {
                     message.lane = "own".into();
                 }
             }
+        }
+        if let Some(verdict) = held.verdict {
+            (message.by_member, message.by_admin) = verdict;
         }
         message
     }

@@ -242,6 +242,16 @@ impl Ledger {
         }
     }
 
+    /// Whether the log has removed the author of an entry after that entry's epoch, and up to `seq`.
+    pub(super) fn has_removed_author(&self, group: &AnyGroupId, seq: u64, entry: &Entry) -> bool {
+        let rosters =
+            Vec::from_iter(self.logs[group].states.range(..=seq).map(|(_, state)| &self.rosters[state]));
+        let has_author = |roster: &Roster| roster.members.contains(&entry.author);
+        rosters.windows(2).any(|pair| {
+            pair[1].epoch > self.readers(entry).epoch && has_author(pair[0]) && !has_author(pair[1])
+        })
+    }
+
     /// The first commit after `seq` that leaves a device out, or else the end of the log.
     pub(super) fn end_of_stay(&self, group: &AnyGroupId, seq: u64, device: &str) -> u64 {
         let log = &self.logs[group];

@@ -35,7 +35,9 @@ fn now_ms() -> u64 {
 
 #[test]
 fn every_device_shows_the_timeline_of_the_reference() {
-    let printed = simulate_seeds(SITES as u64, seed(), 2, async |service| {
+    // A history takes many seconds, so the gate repeats two, and the nightly run draws new ones.
+    let first = if std::env::var_os("WITHOUT_NIGHTLY_TESTS").is_some() { 1 } else { seed() };
+    let printed = simulate_seeds(SITES as u64, first, 2, async |service| {
         let mut history = History::begin(service).await;
         for _ in 0..ROUNDS {
             for _ in 0..STEPS_PER_ROUND {

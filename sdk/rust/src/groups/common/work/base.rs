@@ -45,8 +45,6 @@ pub(crate) struct Base {
     pub(super) changes: Vec<(u64, Change)>,
     /// Messages that this operation has taken out of the outbox unsent.
     pub(super) failed: Vec<(OutboxItem, Unsent)>,
-    /// The own messages that this operation has read from before this client's last invitation, each with the number of its entry.
-    pub(crate) from_earlier_stay: Vec<(bytes::Bytes, u64)>,
 }
 
 /// What there is to tell after an operation.
@@ -84,7 +82,6 @@ impl Base {
             admins: Vec::new(),
             changes: Vec::new(),
             failed: Vec::new(),
-            from_earlier_stay: Vec::new(),
         }
     }
 
@@ -137,11 +134,11 @@ impl Base {
         self.record.leaving = false;
         self.record.resync = None;
         self.close_intents();
+        self.keep_messages();
         if self.record.has_ended() {
             self.fail_messages(|_| true, &Unsent::NotMember);
             self.outbox.clear();
         }
-        self.keep_messages();
     }
 
     /// Ends the intents of a client that is out of the group. One that only moves to a new leaf keeps them.
