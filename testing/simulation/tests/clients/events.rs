@@ -93,7 +93,7 @@ fn every_subscriber_learns_once_that_a_provisional_message_has_settled() {
         assert_eq!(drain(&mut subscribers[0]), ["apart"]);
         heal(service, &id, &members).await;
         let settled = format!("{seq} settled");
-        assert_eq!(drain(&mut subscribers[0]), [settled.clone()]);
+        assert_eq!(drain(&mut subscribers[0]), std::slice::from_ref(&settled));
         assert_eq!(drain(&mut subscribers[1]), ["apart".into(), settled]);
     });
 }
