@@ -10,8 +10,8 @@ use group_log::{
     ClientId, Content, EntryKind, StateId, View,
     fork::{BranchEntry, ForkView, LeafId, Recorded},
     membership::{
-        Accounts, Change, Denial, Doors, Effect, Event, Evidence, Handshake, LostRemovals, NoAccounts,
-        Origin, Recipient, Route, Stamp, State, Stay, Tree,
+        Accounts, Act, Change, Denial, Doors, Effect, Event, Evidence, Handshake, LostRemovals, NoAccounts,
+        Origin, Proposer, Recipient, Route, Stamp, State, Stay, Tree,
     },
 };
 
@@ -82,7 +82,8 @@ impl Group {
         (entry, looked): (&BranchEntry, &Looked),
         route: Route,
     ) -> Result<Option<(State, Handshake)>, StoreError> {
-        let Some(evidence) = looked.evidence.clone() else { return Ok(None) };
+        let Some(mut evidence) = looked.evidence.clone() else { return Ok(None) };
+        attribute_adds_to_committer(&mut evidence);
         let only = if let Evidence::Verified(effect) = &evidence { only_concerns(effect) } else { None };
         let mut state = self.membership(&entry.parent, only).await?;
         state.handshakes = looked.handshakes;
@@ -200,5 +201,16 @@ impl Group {
             entry.facts.author = Some(LeafId::NOBODY);
         }
         Ok(())
+    }
+}
+
+/// The rules trust an outsider's Add, because a gateway has authenticated its join request. A DeMLS group has no join requests, and accepts
+/// proposals without the directory, so such an Add proves no more than one that the committer has made.
+fn attribute_adds_to_committer(evidence: &mut Evidence) {
+    let (Evidence::Verified(effect) | Evidence::Plausible(effect)) = evidence else { return };
+    for proposal in &mut effect.proposals {
+        if proposal.by == Proposer::Outsider && matches!(proposal.act, Act::Add(_)) {
+            proposal.by = Proposer::Signer;
+        }
     }
 }

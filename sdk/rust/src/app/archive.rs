@@ -10,6 +10,7 @@ use zeroize::Zeroizing;
 use super::{App, Error, ErrorReason, Group, account::secret};
 use crate::{
     AnyGroupId, GroupKind, MessageId,
+    content::Expiration,
     limits::{MAX_ARCHIVE_BYTES, MAX_STORED_MESSAGES},
     model::timeline::{Erased, Header, Kind, Message, Reference, Stage, direct, last_edit},
     store::{
@@ -86,6 +87,9 @@ struct ArchivedMessage {
     /// Of a plain message that has two ids: the one from its entry.
     #[prost(bytes, optional, tag = 16)]
     entry_id: Option<Vec<u8>>,
+    /// Of an erased message: after how many seconds it expires, once it is read.
+    #[prost(uint32, optional, tag = 17)]
+    expires_after_s: Option<u32>,
 }
 
 impl App {
@@ -227,7 +231,9 @@ fn archive_up_to(
 ) -> Result<Vec<ArchivedMessage>, StoreError> {
     let (mut all, mut position) = (Vec::new(), 0);
     for message in rows::all(reader.rows.db, group)? {
-        let is_earlier = |item: Message| message.header.kind == Kind::Edit && item.order.1 <= last;
+        let is_earlier = |item: Message| {
+            message.header.kind == Kind::Edit && (item.group != *group || item.order.1 <= last)
+        };
         if message.order.1 > last && !reader.item(&message.header.id)?.is_some_and(is_earlier) {
             continue;
         }
@@ -247,6 +253,10 @@ fn archive_up_to(
             position,
             time_ms: message.time_ms,
             expires_ms: message.expires_ms,
+            expires_after_s: match message.header.expires {
+                Some(Expiration::AfterReading(seconds)) if erased.is_some() => Some(seconds),
+                _ => None,
+            },
             erased: erased.map_or(0, |erased| erased as u32),
             by_admin: message.by_admin == Some(true),
             is_quiet: message.is_quiet,
@@ -297,7 +307,10 @@ fn restore(group: &AnyGroupId, archived: ArchivedMessage) -> Option<Message> {
     let reference = archived.reference.and_then(|id| id.try_into().ok()).map(MessageId).map(Reference::to);
     let (reply_to, target) = if kind.is_item() { (reference, None) } else { (None, reference) };
     let header = match erased {
-        Some(_) => Header { kind, thread: archived.thread, reply_to, target, ..Header::plain(id) },
+        Some(_) => {
+            let expires = archived.expires_after_s.map(Expiration::AfterReading);
+            Header { kind, thread: archived.thread, reply_to, target, expires, ..Header::plain(id) }
+        }
         None if kind == Kind::Plain => Header::plain(id),
         None => Header::of(group, &archived.sender, &archived.body),
     };

@@ -151,11 +151,13 @@ impl App {
                 .map(|part| unread::count(db, part, now_ms))
                 .sum::<Result<u32, _>>()?
                 .min(MAX_UNREAD_COUNT);
-            // A declined invitation leaves nothing to show, unless there is an earlier history.
+            // Invitations that were declined or withdrawn leave nothing to show, unless there is an earlier history.
+            let mut summaries = parts.iter().map(|part| conversations::read(db, part));
+            let has_history = |of: conversations::Summary| {
+                !of.is_invitation || of.stay_seq > 0 || of.archived_kind.is_some()
+            };
             if head.is_unaccepted
-                && parts.len() == 1
-                && summary.stay_seq == 0
-                && summary.archived_kind.is_none()
+                && !summaries.try_fold(false, |any, of| of.map(|of| any || has_history(of)))?
             {
                 return Ok(None);
             }

@@ -184,15 +184,13 @@ impl Group {
         for message in reader.unsent.iter().filter(|message| matches!(message.stage, Stage::Failed { .. })) {
             let mut content = message.content();
             if let Some(content) = &mut content {
-                let new_id = |id: MessageId| {
-                    let retried = reader.rows.find(&id)?.filter(|row| row.header.kind == Kind::Ignored);
-                    Ok::<_, Error>(
-                        new_ids
-                            .get(&id)
-                            .copied()
-                            .or(retried.and_then(|row| row.header.target_id()))
-                            .unwrap_or(id),
-                    )
+                let new_id = |mut id: MessageId| {
+                    // Each earlier retry has moved the message to another group.
+                    for _ in &reader.rows.groups {
+                        let retried = reader.rows.find(&id)?.filter(|row| row.header.kind == Kind::Ignored);
+                        id = retried.and_then(|row| row.header.target_id()).unwrap_or(id);
+                    }
+                    Ok::<_, Error>(new_ids.get(&id).copied().unwrap_or(id))
                 };
                 content.room_uri = content.room_uri.as_ref().map(|_| content::room_uri(&self.id));
                 for named in content.replaces.iter_mut().chain(&mut content.in_reply_to) {

@@ -27,7 +27,12 @@ fn query(db: &Connection, body: &str, which: &str, params: impl Params) -> Resul
             target: reference(3)?,
             reply_to: reference(4)?,
             thread: row.get(5)?,
-            expires: None,
+            // The column is negative until the message is read.
+            expires: row
+                .get::<_, Option<i64>>(19)?
+                .filter(|ms| *ms < 0)
+                .and_then(|ms| (-ms / 1000).try_into().ok())
+                .map(crate::content::Expiration::AfterReading),
             version: row.get(6)?,
         };
         Ok(Message {

@@ -78,10 +78,11 @@ fn states_stand_side_by_side_and_change_on_their_own() {
 fn the_outbox_keeps_its_order_and_forgets_what_was_sent() {
     let mut store = Store::in_memory().unwrap();
     let item = |id, text: &str| OutboxItem::new(id, OutboxKind::Message, text.as_bytes().to_vec());
-    save(&mut store, &record(1), &values(&[("a", b"1")]), &[item(1, "one"), item(2, "two")]);
+    let items = [item(1, "one"), item(2, "two")];
+    save(&mut store, &record(1), &values(&[("a", b"1")]), &items);
     assert_eq!(store.outbox_len(&group()).unwrap(), 2);
     let mut loaded = store.load_group(&group()).unwrap().unwrap().outbox;
-    assert_eq!(loaded, [item(1, "one"), item(2, "two")]);
+    assert_eq!(loaded, items);
     loaded.remove(0);
     loaded[0].set_message(b"ciphertext".to_vec(), 1, state(1));
     save(&mut store, &record(1), &values(&[("a", b"1")]), &loaded);

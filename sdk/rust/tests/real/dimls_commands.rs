@@ -92,9 +92,11 @@ async fn a_conversation_without_any_cluster() {
     let unknown = ann.does(&["dgroup", "--id", "zz", "send", "x"]).await.unwrap_err();
     assert!(unknown.contains("dgroup join"), "{unknown}");
 
-    let queued = ann.does(&["send", "--queue", "never mind"]).await.unwrap();
-    assert!(ann.does(&["waiting"]).await.unwrap().contains("never mind"));
-    ann.does(&["cancel", queued.trim()]).await.unwrap();
+    // With a gateway, the message might be sent before it is cancelled.
+    let offline = Person { gateway: "http://127.0.0.1:1".into(), ..person("ann") };
+    let queued = offline.does(&["send", "--queue", "never mind"]).await.unwrap();
+    assert!(offline.does(&["waiting"]).await.unwrap().contains("never mind"));
+    offline.does(&["cancel", queued.trim()]).await.unwrap();
     ann.does(&["send", "--queue", "later"]).await.unwrap();
     ann.does(&["flush"]).await.unwrap();
     assert!(bob.watches("ann: later", TIMEOUT).await);

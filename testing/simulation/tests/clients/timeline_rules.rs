@@ -333,3 +333,19 @@ fn a_device_with_a_fast_clock_that_starts_offline_keeps_a_message_that_has_not_e
         until("both are shown", || texts(&bobs) == ["the door code", "got it?"]).await;
     });
 }
+
+#[test]
+fn a_stranger_who_withdraws_direct_conversations_is_never_listed() {
+    simulate(async |service| {
+        let (mal, bob) =
+            (idle(service, "mal", Invitations::Accept).await, idle(service, "bob", Invitations::Ask).await);
+        for _ in 0..2 {
+            let chat = mal.direct("bob", GroupKind::Mls).await.unwrap();
+            say(&chat, "spam").await;
+            bob.sync().await.unwrap();
+            chat.remove(&["bob"]).await.unwrap();
+            bob.sync().await.unwrap();
+            assert_eq!(bob.conversations().unwrap(), []);
+        }
+    });
+}
