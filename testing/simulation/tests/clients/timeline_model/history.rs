@@ -180,6 +180,15 @@ impl<'a> History<'a> {
     }
 
     pub(super) async fn add_device(&mut self, person: &str) -> Option<usize> {
+        // A new device cannot tell whose direct conversation a group was that the other person has left.
+        let is_alone = |(group, name): (&AnyGroupId, &String)| {
+            pair(name).zip(self.ledger.head(group)).is_some_and(|(people, head)| {
+                head.has_person(person) && !people.iter().all(|one| head.has_person(one))
+            })
+        };
+        if self.ledger.conversations.iter().any(is_alone) {
+            return None;
+        }
         let number = Some(self.devices.len()).filter(|count| *count < MAX_DEVICES)?;
         let mut device =
             Device::new(&format!("{person};device={number}"), number, self.draw(SITES), self.wrong_clock());
