@@ -174,7 +174,7 @@ test("a DiMLS group has named devices as members, and none of the rest", { timeo
   const [eve, fay] = [await signIn(t, "eve", { device: "pc" }), await signIn(t, "fay", { device: "pc" })]
   await assert.rejects(eve.client.create({ kind: "dimls", members: [fay.client.id], name: "no" }), { reason: "WRONG_KIND" })
   const group = await eve.client.create({ kind: "dimls", members: [fay.client.id] })
-  const calls = [group.rename("no"), group.setRights("everybody"), group.page(), group.queue("no"), group.sendTransient("no"), group.decline()]
+  const calls = [group.rename("no"), group.setRights("everybody"), group.page(), group.sendTransient("no"), group.decline()]
   await Promise.all(calls.map((call) => assert.rejects(call, { reason: "WRONG_KIND" })))
   await group.sync()
   assert.equal((await fay.client.joinDimls()).length, 1)

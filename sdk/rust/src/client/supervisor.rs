@@ -86,6 +86,10 @@ pub struct Running {
     client: Option<Client>,
 }
 
+// It only stops tasks, so it exposes no state that a panic could leave half changed.
+impl std::panic::UnwindSafe for Running {}
+impl std::panic::RefUnwindSafe for Running {}
+
 impl Running {
     /// Stops the work, and returns when all its tasks have ended.
     pub async fn stop(mut self) {
