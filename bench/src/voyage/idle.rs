@@ -104,11 +104,7 @@ async fn populate(ship: &Ship, resident: &Client, people: usize) -> anyhow::Resu
         fellows.push(ashore);
     }
     resident.invite(&found_group(&[resident]).await?, &everybody).await?;
-    eventually("the site to copy the accounts", STANDSTILL, async || {
-        let status = ship.aboard(0).service().status().await.ok()?;
-        (status["known_people"].as_u64()? >= everybody.len() as u64).then_some(())
-    })
-    .await?;
+    ship.until_known(everybody.len()).await?;
     Ok(fellows)
 }
 

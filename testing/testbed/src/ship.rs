@@ -7,7 +7,11 @@ use links::{Cut, Links, Quality};
 use mls_client::{Client, GroupId, GroupKind, NewGroup, Options, Randomness, Store};
 
 use crate::{
-    Cluster, ClusterOptions, Placement, check::Views, cluster::Gateway, limits::READY_DEADLINE, wait::until,
+    Cluster, ClusterOptions, Placement,
+    check::Views,
+    cluster::Gateway,
+    limits::{READY_DEADLINE, STANDSTILL},
+    wait::{eventually, until},
 };
 
 /// The names of the two sites.
@@ -158,6 +162,16 @@ impl Ship {
             .await
             .with_context(|| format!("publishing the KeyPackages of {name}"))?;
         Ok(client)
+    }
+
+    /// Waits until the first gateway aboard has copied so many accounts. It copies a new contact a moment after the group is made, and can
+    /// invite only those whom it knows once the line is cut.
+    pub async fn until_known(&self, people: usize) -> anyhow::Result<()> {
+        let is_copied = async || {
+            let status = self.aboard(0).service().status().await.ok()?;
+            (status["known_people"].as_u64()? >= people as u64).then_some(())
+        };
+        Ok(eventually("the site to copy the accounts", STANDSTILL, is_copied).await?)
     }
 
     /// Entries that the first gateway aboard has accepted and the cluster has not acknowledged.

@@ -63,6 +63,8 @@ async fn play(ship: &Ship, crew: &mut Crew, per_side: usize, progress: &Progress
         "ann, bob and eve aboard, and cid and dee ashore, are in one DeMLS group; eve closes her client",
     );
     let in_port = Newcomers::in_port(ship, crew).await?;
+    // The crew, and gus.
+    ship.until_known(crew.everybody().len() + 1).await?;
     ship.line.cut(Cut::Stall)?;
     progress.done("the ship leaves: its line goes silent");
     let at_sea = async { try_join!(both_sides(crew, per_side), kill_gateway(ship, per_side, progress)) };
