@@ -10,15 +10,16 @@ use group_log::{
     ClientId, Content, EntryKind, StateId, View,
     fork::{BranchEntry, ForkView, LeafId, Recorded},
     membership::{
-        Accounts, Act, Change, Denial, Doors, Effect, Event, Evidence, Handshake, LostRemovals, NoAccounts,
-        Origin, Proposer, Recipient, Route, Stamp, State, Stay, Tree,
+        Accounts, Change, Denial, Doors, Effect, Event, Evidence, Handshake, LostRemovals, NoAccounts,
+        Origin, Recipient, Route, Stamp, State, Stay, Tree,
     },
 };
 
 use super::{
-    Looked,
+    GroupError, Looked,
     fitting::without_stamped_leaves,
     group::Group,
+    states::LookError,
     store::{StoreError, stamp_of},
 };
 use crate::{
@@ -82,8 +83,7 @@ impl Group {
         (entry, looked): (&BranchEntry, &Looked),
         route: Route,
     ) -> Result<Option<(State, Handshake)>, StoreError> {
-        let Some(mut evidence) = looked.evidence.clone() else { return Ok(None) };
-        attribute_adds_to_committer(&mut evidence);
+        let Some(evidence) = looked.evidence.clone() else { return Ok(None) };
         let only = if let Evidence::Verified(effect) = &evidence { only_concerns(effect) } else { None };
         let mut state = self.membership(&entry.parent, only).await?;
         state.handshakes = looked.handshakes;
@@ -134,7 +134,13 @@ impl Group {
         let invites = matches!(&entry.content, Content::Commit(commit) if !commit.recipients.is_empty());
         facts.membership = ((adds_leaves || invites) && directory.is_some()).then(without_stamped_leaves);
         // It was accepted, so it is reported also if its state is gone by now.
-        let Ok((entry, looked)) = self.look(entry.clone()).await else { return Ok(facts) };
+        let (entry, looked) = match self.look(entry.clone()).await {
+            Ok(looked) => looked,
+            Err(GroupError::Store(error) | GroupError::Look(LookError::Store(error))) => {
+                return Err(error.into());
+            }
+            Err(_) => return Ok(facts),
+        };
         if self.is_proposal_of_former_leaf(&entry, &looked)? {
             return Ok(facts);
         }
@@ -201,16 +207,5 @@ impl Group {
             entry.facts.author = Some(LeafId::NOBODY);
         }
         Ok(())
-    }
-}
-
-/// The rules trust an outsider's Add, because a gateway has authenticated its join request. A DeMLS group has no join requests, and accepts
-/// proposals without the directory, so such an Add proves no more than one that the committer has made.
-fn attribute_adds_to_committer(evidence: &mut Evidence) {
-    let (Evidence::Verified(effect) | Evidence::Plausible(effect)) = evidence else { return };
-    for proposal in &mut effect.proposals {
-        if proposal.by == Proposer::Outsider && matches!(proposal.act, Act::Add(_)) {
-            proposal.by = Proposer::Signer;
-        }
     }
 }

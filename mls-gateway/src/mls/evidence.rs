@@ -32,17 +32,21 @@ pub(crate) fn only_concerns(effect: &Effect) -> Option<u32> {
 pub(super) struct Proposed {
     /// Leaves that are to be removed.
     pub removals: BTreeSet<u32>,
-    /// Leaves that are to be added, or to replace their client's.
-    leaves: BTreeSet<(Option<ClientId>, Bytes)>,
+    /// Leaves that are to be added, or to replace their client's, and whether each came in a join request.
+    leaves: BTreeMap<(Option<ClientId>, Bytes), bool>,
 }
 
 impl Proposed {
-    pub(super) fn add(&mut self, leaf: Leaf) {
-        self.leaves.insert((leaf.client, leaf.key));
+    pub(super) fn add(&mut self, leaf: Leaf, is_requested: bool) {
+        *self.leaves.entry((leaf.client, leaf.key)).or_default() |= is_requested;
+    }
+
+    fn is_requested(&self, leaf: &Leaf) -> Option<bool> {
+        self.leaves.get(&(leaf.client.clone(), leaf.key.clone())).copied()
     }
 
     fn has(&self, leaf: &Leaf) -> bool {
-        self.leaves.contains(&(leaf.client.clone(), leaf.key.clone()))
+        self.is_requested(leaf).is_some()
     }
 }
 
@@ -86,9 +90,10 @@ pub(super) fn compare(
     let by = |is_own| if is_own { Proposer::Signer } else { Proposer::Outsider };
     let removals =
         gone.into_iter().map(|index| Proposal { by: by(removes.contains(&index)), act: Act::Remove(index) });
-    let adds = added.into_iter().map(|(index, leaf)| Proposal {
-        by: by(!proposed.has(leaf)),
-        act: Act::Add(new_leaf(leaf.clone(), Some(*index))),
+    let adds = added.into_iter().map(|(index, leaf)| {
+        let mut new = new_leaf(leaf.clone(), Some(*index));
+        new.is_requested = proposed.is_requested(leaf) == Some(true);
+        Proposal { by: by(!proposed.has(leaf)), act: Act::Add(new) }
     });
     Some(Effect { origin, proposals: removals.chain(adds).collect() })
 }
@@ -114,7 +119,7 @@ mod tests {
     fn added(after: &[&'static str], removes: &[u32], references: usize) -> Option<Vec<Leaf>> {
         let outline = Outline { sender: Some(0), removes: removes.to_vec(), references };
         let mut proposed = Proposed { removals: [2].into(), ..Proposed::default() };
-        proposed.add(leaf("b2"));
+        proposed.add(leaf("b2"), false);
         let effect = compare(&tree(&["a1", "b1", "c1"]), tree(after), &outline, &proposed)?;
         let added = |of: Proposal| {
             if let Act::Add(new) = of.act { Some(Leaf::new(new.client, new.key)) } else { None }
@@ -128,6 +133,17 @@ mod tests {
         assert_eq!(added(&["a1", "b2", ""], &[], 2), Some(vec![]));
         assert_eq!(added(&["a1", "d1", "c1", "e1"], &[1], 0), Some(vec![leaf("d1"), leaf("e1")]));
         assert_eq!(added(&["a1", "b3", "c1"], &[1], 0), Some(vec![leaf("b3")]));
+    }
+
+    #[test]
+    fn only_a_join_request_vouches_for_a_leaf() {
+        let (outline, mut proposed) =
+            (Outline { sender: Some(0), removes: vec![], references: 2 }, Proposed::default());
+        proposed.add(leaf("d1"), true);
+        proposed.add(leaf("e1"), false);
+        let effect = compare(&tree(&["a1"]), tree(&["a1", "d1", "e1", "f1"]), &outline, &proposed).unwrap();
+        let is_requested = |of: &Proposal| matches!(&of.act, Act::Add(new) if new.is_requested);
+        assert_eq!(Vec::from_iter(effect.proposals.iter().map(is_requested)), [true, false, false]);
     }
 
     #[test]

@@ -175,7 +175,10 @@ impl PublicState {
             }
         };
         let proposal = |committed: &CommittedProposal| {
-            let act = effect::act(&committed.proposal(), committed.added_leaf, old)?;
+            let mut act = effect::act(&committed.proposal(), committed.added_leaf, old)?;
+            if let Act::Add(new) = &mut act {
+                new.is_requested = committed.sender == Sender::NewMemberProposal;
+            }
             // A ReInit needs the permission of the committer, even if another member proposed it.
             let by = match committed.is_by_reference && act != Act::ReInit {
                 true => committed.sender.leaf().map_or(Proposer::Outsider, Proposer::Leaf),
@@ -256,8 +259,10 @@ impl PublicState {
     /// Records an accepted proposal.
     pub fn add_proposal(&mut self, verified: VerifiedProposal) {
         match verified.proposal() {
-            Proposal::Add(package) => self.proposed.add(leaf(&package.leaf_node)),
-            Proposal::Update(node) => self.proposed.add(leaf(&node)),
+            Proposal::Add(package) => {
+                self.proposed.add(leaf(&package.leaf_node), verified.sender() == Sender::NewMemberProposal)
+            }
+            Proposal::Update(node) => self.proposed.add(leaf(&node), false),
             Proposal::Remove(index) => _ = self.proposed.removals.insert(index),
             _ => {}
         }

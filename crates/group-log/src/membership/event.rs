@@ -155,12 +155,14 @@ pub struct NewLeaf {
     pub index: Option<u32>,
     /// The KeyPackageRef by which the Welcome names it, if that is known.
     pub reference: Option<Bytes>,
+    /// A commit adds it at its own client's request, whose sender a gateway has authenticated.
+    pub is_requested: bool,
 }
 
 impl NewLeaf {
     /// A leaf whose index and reference are not known.
     pub fn new(client: Option<ClientId>, key: Bytes) -> Self {
-        NewLeaf { client, key, index: None, reference: None }
+        NewLeaf { client, key, index: None, reference: None, is_requested: false }
     }
 }
 

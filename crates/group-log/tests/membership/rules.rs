@@ -170,6 +170,34 @@ fn a_leaf_that_another_client_adds_for_a_name_without_an_account_gets_no_generat
 }
 
 #[test]
+fn of_the_adds_that_outsiders_propose_only_a_join_request_vouches_for_its_key() {
+    struct NoKeys;
+    impl Accounts for NoKeys {
+        fn life(&self, _: &ClientId, _: u64) -> Life {
+            Life::Current
+        }
+        fn generation(&self, _: &ClientId) -> Option<u64> {
+            Some(0)
+        }
+        fn check(&self, _: &KeyQuery) -> KeyCheck {
+            KeyCheck::Answered { proof: Proof::Absent, generation: 0 }
+        }
+    }
+    for route in [Route::Submitted, Route::Uploaded, Route::Recorded] {
+        let is_confirmed = |is_requested| {
+            let mut leaf = NewLeaf::new(client('d'), Bytes::new());
+            leaf.is_requested = is_requested;
+            let proposals = vec![Proposal { by: Proposer::Outsider, act: Act::Add(leaf) }];
+            let evidence = Evidence::Verified(Effect { origin: Origin::Leaf(0), proposals });
+            let commit = Event::Handshake(Handshake::new(id("a"), route, true, Sender::Member, evidence));
+            let Decision::Allow(delta) = decide(&verified_group(), &NoKeys, &commit) else { return false };
+            delta.change.entered.values().any(|of| of.stamp.generation.is_some())
+        };
+        assert_eq!([true, false].map(is_confirmed), [true, false], "{route:?}");
+    }
+}
+
+#[test]
 fn a_successor_is_verified_only_if_its_own_tree_is() {
     let handshakes = |has_tree| allowed(&verified_group(), create("abc", has_tree)).roster.handshakes;
     assert_eq!([true, false].map(handshakes), [Handshakes::Verified, Handshakes::Undecided]);

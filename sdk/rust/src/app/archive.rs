@@ -107,12 +107,12 @@ impl App {
                 if bytes > MAX_ARCHIVE_BYTES as u64 {
                     return Err(too_large());
                 }
-                let (summary, is_unaccepted) =
-                    (group.summary()?, conversation.is_invitation && group.is_unaccepted());
-                let last = if is_unaccepted { summary.stay_seq } else { i64::MAX };
+                let (summary, invited_after) =
+                    (group.summary()?, client.with_store(|store| self.invited_after(store.db(), &group.id))?);
+                let last = invited_after.unwrap_or(i64::MAX);
                 let messages =
                     group.read(|timeline| Ok(archive_up_to(&timeline.reader, &group.id, last)?))?;
-                if is_unaccepted && messages.is_empty() {
+                if invited_after.is_some() && messages.is_empty() {
                     continue;
                 }
                 archive.groups.push(ArchivedGroup {

@@ -14,7 +14,10 @@ use crate::{
     groups::common::work::Base,
     intents::Action,
     limits::MAX_UNREAD_COUNT,
-    model::timeline::direct::{self, Pair},
+    model::timeline::{
+        Message,
+        direct::{self, Pair},
+    },
     store::{
         StoreError, conversations, groups, intents, outbox,
         pages::{Direction, Range},
@@ -145,12 +148,14 @@ impl App {
                 .reader
                 .page(Range { with_quiet: false, ..Range::new(Direction::Older, 1) }, None)?
                 .pop();
-            last_message = last.map(|last| timeline.preview(&last)).transpose()?;
-            unread = parts
-                .iter()
-                .map(|part| unread::count(db, part, now_ms))
-                .sum::<Result<u32, _>>()?
-                .min(MAX_UNREAD_COUNT);
+            // As while it waited, the list shows no text of an invitation that was withdrawn.
+            if !last.as_ref().map_or(Ok(false), |last| self.came_with_invitation(db, last))? {
+                last_message = last.map(|last| timeline.preview(&last)).transpose()?;
+                for part in &parts {
+                    let last = self.invited_after(db, part)?.unwrap_or(i64::MAX);
+                    unread = (unread + unread::count(db, part, last, now_ms)?).min(MAX_UNREAD_COUNT);
+                }
+            }
             // Invitations that were declined or withdrawn leave nothing to show, unless there is an earlier history.
             let mut summaries = parts.iter().map(|part| conversations::read(db, part));
             let has_history = |of: conversations::Summary| {
@@ -174,6 +179,27 @@ impl App {
             time: last_message.as_ref().map_or(safe(summary.since_ms), |last| last.time),
             last_message,
         }))
+    }
+
+    /// If the user has not accepted the last invitation to a group: the number of the last message that this device had before it.
+    pub(super) fn invited_after(
+        &self,
+        db: &Connection,
+        group: &AnyGroupId,
+    ) -> Result<Option<i64>, StoreError> {
+        let (summary, asks) =
+            (conversations::read(db, group)?, self.0.settings.invitations != Invitations::Accept);
+        Ok((asks && summary.is_invitation).then_some(summary.stay_seq))
+    }
+
+    /// Whether a stored message has come with an invitation that the user has not accepted.
+    pub(super) fn came_with_invitation(
+        &self,
+        db: &Connection,
+        message: &Message,
+    ) -> Result<bool, StoreError> {
+        Ok(!message.is_unsent()
+            && self.invited_after(db, &message.group)?.is_some_and(|last| message.order.1 > last))
     }
 
     fn head(&self, db: &Connection, id: &GroupId) -> Result<Option<Head>, StoreError> {

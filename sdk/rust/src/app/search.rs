@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use rusqlite::Connection;
 
-use super::{App, Error, FoundItem, Group, Invitations, SearchPage, timeline::Timeline};
+use super::{App, Error, FoundItem, Group, SearchPage, timeline::Timeline};
 use crate::{
     AnyGroupId,
     limits::{MAX_NOTIFICATIONS, MAX_PAGE_ITEMS, MAX_QUERY_BYTES},
@@ -49,13 +49,6 @@ impl<'a> Timelines<'a> {
         Timelines { app, db, open: BTreeMap::new() }
     }
 
-    /// If a group is an invitation without an answer: the number of the last message that this device had before.
-    fn invited_after(&self, group: &AnyGroupId) -> Result<Option<i64>, StoreError> {
-        let (summary, asks) =
-            (conversations::read(self.db, group)?, self.app.0.settings.invitations != Invitations::Accept);
-        Ok((asks && summary.is_invitation).then_some(summary.stay_seq))
-    }
-
     /// The item that shows a stored message now, unless it has come with an invitation. With `must_be_current`, none if an edit has replaced that message.
     fn find(&mut self, message: &Message, must_be_current: bool) -> Result<Option<FoundItem>, StoreError> {
         if let Entry::Vacant(new) = self.open.entry(message.group.clone()) {
@@ -66,7 +59,7 @@ impl<'a> Timelines<'a> {
         let Some(item) = reader.item(&message.header.id)? else { return Ok(None) };
         // The edit of a quiet message is in the index.
         if item.is_quiet
-            || self.invited_after(&item.group)?.is_some_and(|last| item.order.1 > last)
+            || self.app.came_with_invitation(self.db, &item)?
             || reader
                 .current(&item)?
                 .is_none_or(|current| must_be_current && current.header.id != message.header.id)
@@ -138,7 +131,7 @@ impl App {
         let mut found = self.client().write_timeline(|db| {
             let (mut timelines, mut unread) = (Timelines::new(self, db), Vec::new());
             for group in unread::unnotified_groups(db)? {
-                if timelines.invited_after(&group)?.is_none() {
+                if self.invited_after(db, &group)?.is_none() {
                     unread.extend(unread::take_unnotified(db, &group, MAX_NOTIFICATIONS)?);
                 }
             }

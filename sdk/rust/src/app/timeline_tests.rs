@@ -281,6 +281,39 @@ async fn unanswered_invitations_share_one_limit_that_spares_earlier_history_and_
 }
 
 #[tokio::test]
+async fn neither_edits_nor_imports_change_what_an_unanswered_invitation_may_take() {
+    let (app, large) = (ann(), "x".repeat(1_000_000));
+    let [edited, imported] = [1, 2].map(|id| Log::new(&app, id));
+    let invite = |log: &Log| {
+        log.with_db(|db| {
+            bounds::set_asks(db, true)?;
+            conversations::begin_stay(db, &log.0.id)?;
+            Ok(db.execute(
+                "UPDATE conversations SET is_invitation = 1 WHERE group_id = ?1",
+                [log.0.id.key()],
+            )?)
+        })
+    };
+    let source = Log::new(&ann(), 2);
+    (0..10).for_each(|_| _ = source.post(&large));
+    invite(&imported);
+    imported.1.set(100);
+    imported.post("hello");
+    app.import_history(
+        &source.0.app.export_history(&[7; 32], Some(std::slice::from_ref(&source.0))).unwrap(),
+        &[7; 32],
+    )
+    .unwrap();
+    assert_eq!(imported.page(Anchor::Newest, 1), "<hello");
+
+    let posts = Vec::from_iter((0..12).map(|_| edited.post("old")));
+    invite(&edited);
+    posts.iter().for_each(|post| _ = edited.replace("bob", *post, Some(&large)));
+    assert!(edited.with_db(|db| bounds::bytes(db, &edited.0.id)) <= MAX_INVITATION_BYTES + 10_000);
+    assert_eq!(edited.page(Anchor::Newest, 1), "<old");
+}
+
+#[tokio::test]
 async fn one_member_cannot_push_out_the_hidden_rows_that_the_messages_of_others_need() {
     let log = Log::new(&ann(), 1);
     let post = log.post("at 12");
@@ -290,6 +323,7 @@ async fn one_member_cannot_push_out_the_hidden_rows_that_the_messages_of_others_
     log.replace("bob", post, Some("at 2"));
     for number in 0..10u8 {
         log.add_bytes(&format!("eve;device={number}"), &[number], true);
+        log.add_bytes("bob", &[number], true);
     }
     log.with_db(|db| bounds::keep_newest(db, &log.0.id, 3));
     assert_eq!(log.0.item(&reply.to_string()).unwrap().unwrap().quote.unwrap().text, "at 2");

@@ -241,13 +241,14 @@ fn as_member(
         _ => {}
     }
     if let Some(removal) = queue.open().find(|row| row.holds_messages()).filter(|_| !is_idle) {
-        let may_send = !(at.has_pending
-            || at.has_proposals
-            || at.late != Removals::None
-            || at.revoked == RevokedMembers::Present)
+        // Proposals are not committed first, or their sender could put off its removal with more of them.
+        let sends_deletion = at.first_item.is_some_and(|item| item.precedes_removals)
+            && !(at.has_pending || at.has_proposals || at.late != Removals::None)
             && queue.open().all(|row| row.action != Action::NewRatchets);
-        if may_send && at.first_item.is_some_and(|item| item.precedes_removals) {
-            return (Step::Send, Log::Fresh);
+        match at.revoked {
+            _ if !sends_deletion => {}
+            RevokedMembers::Present => return (Step::RemoveRevoked, Log::Unknown),
+            _ => return (Step::Send, Log::Fresh),
         }
         return for_intent(at, queue, removal, item.is_some());
     }

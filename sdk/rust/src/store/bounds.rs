@@ -15,10 +15,13 @@ use super::{
 };
 use crate::{
     limits::{
-        MAX_GROUP_BYTES, MAX_HIDDEN_BYTES, MAX_INVITATION_BYTES, MAX_STORED_MESSAGES, MAX_TOTAL_BYTES,
-        TRIM_INTERVAL,
+        MAX_ACTION_BYTES, MAX_GROUP_BYTES, MAX_HIDDEN_BYTES, MAX_INVITATION_BYTES, MAX_STORED_MESSAGES,
+        MAX_TOTAL_BYTES, TRIM_INTERVAL,
     },
-    model::{AnyGroupId, StoreError, timeline::Message},
+    model::{
+        AnyGroupId, StoreError,
+        timeline::{Erased, Kind, Message},
+    },
 };
 
 const ROW_BYTES: u64 = 256;
@@ -85,6 +88,28 @@ pub(super) fn enforce(db: &Connection, group: &AnyGroupId, added: usize) -> Resu
     Ok(())
 }
 
+/// Whether an edit with `added` bytes would take an unanswered invitation over the limit. It may replace the only text of an earlier message,
+/// and could then never be deleted.
+pub(super) fn is_edit_over_limit(
+    db: &Connection,
+    group: &AnyGroupId,
+    added: usize,
+) -> Result<bool, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT 1 FROM conversations, identity WHERE group_id = ?1 AND is_invitation AND asks AND stay_bytes + ?3 < ?2",
+    )?;
+    let size = clamp(bytes(db, group)? + added as u64);
+    Ok(added > MAX_ACTION_BYTES && query.exists(params![group.key(), size, clamp(MAX_INVITATION_BYTES)])?)
+}
+
+/// Counts what an import has added since the group had `before` bytes as history, and not for an invitation that waits.
+pub(super) fn add_to_history(db: &Connection, group: &AnyGroupId, before: u64) -> Result<(), StoreError> {
+    let mut update =
+        db.prepare_cached("UPDATE conversations SET stay_bytes = stay_bytes + ?2 WHERE group_id = ?1")?;
+    update.execute(params![group.key(), clamp(bytes(db, group)?) - clamp(before)])?;
+    Ok(())
+}
+
 /// Frees bytes in the largest of some groups, so that one sender cannot empty the others.
 fn free_largest(db: &Connection, sizes: &str, excess: impl Fn(u64) -> u64) -> Result<(), StoreError> {
     // SQLite takes the other columns from the row that has the maximum.
@@ -131,7 +156,7 @@ pub(crate) fn keep_newest(db: &Connection, group: &AnyGroupId, kept: u64) -> Res
 }
 
 /// The oldest `count` messages of a class. Replies and deletions depend on hidden rows, and anybody can send any number of those, so they
-/// are taken from whoever has the most.
+/// are taken from whoever has the most, and first those that could never have an effect.
 fn least_needed(
     db: &Connection,
     group: &AnyGroupId,
@@ -145,7 +170,11 @@ fn least_needed(
         return oldest(count);
     }
     let (mut totals, mut ranked) = (HashMap::<Vec<u8>, u64>::new(), Vec::new());
-    for message in oldest(u64::MAX)?.into_iter().rev() {
+    let mut all = oldest(u64::MAX)?;
+    all.sort_by_key(|message| {
+        message.header.kind != Kind::Ignored && message.erased != Some(Erased::Useless)
+    });
+    for message in all.into_iter().rev() {
         let total = totals.entry(person_of(&message.sender).into()).or_default();
         *total += message.size as u64 + ROW_BYTES;
         ranked.push((*total, message));

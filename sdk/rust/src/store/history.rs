@@ -32,7 +32,7 @@ impl Rank {
         Rank(number.min((i64::MAX / SLOTS - 1) as u64) as i64 * SLOTS + SLOTS - 1)
     }
 
-    fn is_estimate(self) -> bool {
+    pub(super) fn is_estimate(self) -> bool {
         self.0 % SLOTS == SLOTS - 1
     }
 }

@@ -41,11 +41,12 @@ pub(crate) fn remember(
          WHERE NOT EXISTS (SELECT 1 FROM known_keys WHERE member = ?1 AND signature_key = ?4)",
     )?;
     let stored = if is_claim { &claimed[..] } else { key };
-    if insert.execute(params![member, stored, group.as_bytes(), key])? == 0 {
+    if insert.execute(params![member, stored, group.as_bytes(), key])? > 0 {
+        let mut trim = db.prepare_cached("DELETE FROM known_keys WHERE id <= ?1 - ?2 AND marked_ms = 0")?;
+        trim.execute(params![db.last_insert_rowid(), MAX_KNOWN_KEYS])?;
+    } else if is_claim || !is_first_seen_after_rejection(db, group, member, key)? {
         return Ok(Seen::Nothing);
     }
-    let mut trim = db.prepare_cached("DELETE FROM known_keys WHERE id <= ?1 - ?2 AND marked_ms = 0")?;
-    trim.execute(params![db.last_insert_rowid(), MAX_KNOWN_KEYS])?;
     let mut elsewhere = db.prepare_cached(
         "SELECT EXISTS (SELECT 1 FROM known_keys WHERE member = ?1 AND signature_key != ?3 AND (group_id != ?2 OR is_verified))
             AND ?1 != (SELECT client_id FROM identity)",
@@ -61,6 +62,20 @@ pub(crate) fn remember(
         _ if has_verified_device(db, person_of(member))? => Seen::OfVerifiedPerson,
         _ => Seen::Nothing,
     })
+}
+
+/// A mark stores its key without a group. Notes the group, and returns whether the mark says that the key is not verified: such a key is
+/// still new.
+fn is_first_seen_after_rejection(
+    db: &Connection,
+    group: &GroupId,
+    member: &[u8],
+    key: &[u8],
+) -> Result<bool, StoreError> {
+    let mut update = db.prepare_cached(
+        "UPDATE known_keys SET group_id = ?3 WHERE member = ?1 AND signature_key = ?2 AND group_id = x'' RETURNING NOT is_verified",
+    )?;
+    Ok(update.query_row([member, key, group.as_bytes()], |row| row.get(0)).optional()?.unwrap_or_default())
 }
 
 fn has_verified_device(db: &Connection, person: &[u8]) -> Result<bool, StoreError> {
@@ -144,4 +159,31 @@ pub(super) fn forget_group(db: &Connection, group: &GroupId) -> Result<(), Store
     db.execute("DELETE FROM known_keys WHERE group_id = ?1 AND marked_ms = 0", [group.as_bytes()])?;
     db.execute("UPDATE known_keys SET group_id = x'' WHERE group_id = ?1", [group.as_bytes()])?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{DEFAULT_CIPHERSUITE, Identity, Store};
+
+    #[test]
+    fn a_key_that_the_user_has_rejected_is_still_new_in_a_verified_group() {
+        let mut store = Store::in_memory().unwrap();
+        Identity::create(&mut store, group_log::ClientId::new("ann").unwrap(), DEFAULT_CIPHERSUITE).unwrap();
+        let (db, group) = (store.db(), |id| GroupId::new(vec![id]).unwrap());
+        let mark = |key: &[u8], is_verified| {
+            set(db, &Mark { member: b"bob".into(), signature_key: key.into(), is_verified, marked_ms: 1 })
+                .unwrap()
+        };
+        let is_news = |id, is_claim| {
+            matches!(remember(db, &group(id), b"bob", b"new", is_claim).unwrap(), Seen::UnderKnownName)
+        };
+        remember(db, &group(1), b"bob", b"old", false).unwrap();
+        mark(b"old", true);
+        assert!(is_news(2, true));
+        mark(b"new", false);
+        assert!(is_verified(db, b"bob", b"old").unwrap());
+        assert_eq!([is_news(3, false), is_news(4, false)], [true, false]);
+        assert!(!is_verified(db, b"bob", b"old").unwrap());
+    }
 }

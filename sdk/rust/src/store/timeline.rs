@@ -5,7 +5,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 use service_kit::clock::SystemClock;
 
 use super::{
-    admins, bounds, conversations, effects,
+    Rank, admins, bounds, conversations, effects,
     rows::{self, Rows},
     unread,
 };
@@ -102,6 +102,7 @@ fn expires_too_late(header: &Header) -> bool {
 /// Stores a message, and applies the actions that concern it or that it is. Returns false if a message with its id was there already.
 pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> Result<bool, StoreError> {
     let rows = Rows::of(db, group)?;
+    let before_import = new.imported.map(|_| bounds::bytes(db, group)).transpose()?;
     let mut known = rows::find(db, group, &new.header.id)?;
     // An older version has stored or exported a plain message of a DeMLS group under the id from its entry.
     if let (None, Kind::Plain, Some(from_entry)) =
@@ -109,7 +110,10 @@ pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> R
     {
         known = rows::find(db, group, &from_entry)?.filter(|known| known.header.id == from_entry);
     }
-    if let Some(void) = known.take_if(|known| known.is_void && !new.is_void) {
+    // A device that has not read the log up to a message cannot say that it counts.
+    let may_count =
+        new.imported.is_none_or(|imported| imported.is_final() && !Rank(new.position).is_estimate());
+    if let Some(void) = known.take_if(|known| known.is_void && !new.is_void && may_count) {
         effects::update(
             db,
             &void,
@@ -122,6 +126,7 @@ pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> R
         Ok::<_, StoreError>(known.order.1 >= 0 || (known.order.0 < new.position && is_placed(db, known)?))
     })?;
     let is_new = match (&known, new.imported) {
+        (Some(known), Some(_)) if known.is_void => return Ok(false),
         (Some(known), Some(imported)) => return merge_imported(&rows, known, imported).map(|()| false),
         (Some(known), None) if is_replay || new.is_void => {
             let copy = Header {
@@ -143,11 +148,16 @@ pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> R
                 )?;
             }
             let ignored = Header { kind: Kind::Ignored, ..Header::plain(new.header.id) };
+            let is_over_limit = new.header.kind == Kind::Edit
+                && imported.or(known.as_ref()).is_none()
+                && bounds::is_edit_over_limit(db, group, new.body.len())?;
             let (header, known) = (
-                if expires_too_late(&new.header) { &ignored } else { &new.header },
+                if is_over_limit || expires_too_late(&new.header) { &ignored } else { &new.header },
                 imported.or(known.as_ref()),
             );
-            write(&rows, group, new, header, known.and_then(|known| known.erased), known)?;
+            let erased =
+                if is_over_limit { Some(Erased::Useless) } else { known.and_then(|known| known.erased) };
+            write(&rows, group, new, header, erased, known)?;
             if was_notified {
                 let update =
                     "UPDATE messages SET is_unread = 2 WHERE group_id = ?1 AND seq = ?2 AND is_unread";
@@ -157,6 +167,7 @@ pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> R
         }
     };
     decided(db, group, new.number, new.is_void)?;
+    before_import.map_or(Ok(()), |before| bounds::add_to_history(db, group, before))?;
     bounds::enforce(db, group, new.body.len())?;
     Ok(is_new)
 }

@@ -38,13 +38,13 @@ pub(crate) fn key_of(group: &AnyGroupId, stream: Option<&[u8]>) -> u64 {
     hash[..8].iter().fold(0, |key, byte| key << 8 | u64::from(*byte))
 }
 
-/// The number of unread messages, up to [`MAX_UNREAD_COUNT`].
-pub(crate) fn count(db: &Connection, group: &AnyGroupId, now_ms: u64) -> Result<u32, StoreError> {
+/// How many of the messages up to the local number `last` are unread, up to [`MAX_UNREAD_COUNT`].
+pub(crate) fn count(db: &Connection, group: &AnyGroupId, last: i64, now_ms: u64) -> Result<u32, StoreError> {
     let count = "SELECT count(*) FROM (SELECT 1 FROM messages INDEXED BY unread_messages
-                 WHERE group_id = ?1 AND is_unread AND coalesce(expires_ms, -1) NOT BETWEEN 0 AND ?3 LIMIT ?2)";
+                 WHERE group_id = ?1 AND is_unread AND seq <= ?4 AND coalesce(expires_ms, -1) NOT BETWEEN 0 AND ?3 LIMIT ?2)";
     Ok(db
         .prepare_cached(count)?
-        .query_row(params![group.key(), MAX_UNREAD_COUNT, clamp(now_ms)], |row| row.get(0))?)
+        .query_row(params![group.key(), MAX_UNREAD_COUNT, clamp(now_ms), last], |row| row.get(0))?)
 }
 
 /// The oldest unread message.

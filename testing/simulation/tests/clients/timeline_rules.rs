@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use mls_client::{
-    Client, DEFAULT_CIPHERSUITE, Identity, KeyPolicy, Options, Role, Security, Store, Transport,
+    Change, Client, DEFAULT_CIPHERSUITE, Identity, KeyPolicy, Options, Role, Security, Status, Store,
+    Transport,
     app::{
         App, Delivery, ErrorReason, Group, GroupKind, GroupStatus, Invitations, NewGroup, Post, Search,
         Settings, TimelineChangeKind, TimelineQuery,
@@ -14,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::{
     branches::story::{at_three_sites, heal, story},
-    support::{Service, id, simulate, until},
+    support::{QUIET, Service, id, simulate, until},
     timeline_model::WrongClock,
     timelines::{exchange, handles, is_in_file, items, running, texts},
 };
@@ -176,6 +177,12 @@ fn declining_a_second_invitation_keeps_the_first_history() {
             let archive = bob.export_history(&[7; 32], Some(std::slice::from_ref(&bobs))).unwrap();
             phone.import_history(&archive, &[7; 32]).unwrap();
             assert_eq!(texts(&phone.handle(bobs.id().clone())), ["old"]);
+            anns.remove(&["bob"]).await.unwrap();
+            bob.sync().await.unwrap();
+            let withdrawn = bob.conversations_of(std::slice::from_ref(&bobs)).unwrap().remove(0);
+            assert_eq!((withdrawn.last_message, withdrawn.unread), (None, 0));
+            anns.invite(&["bob"]).await.unwrap();
+            bob.sync().await.unwrap();
             bobs.decline().await.unwrap();
             assert_eq!(texts(&bobs), ["old"]);
             assert!(
@@ -347,5 +354,48 @@ fn a_stranger_who_withdraws_direct_conversations_is_never_listed() {
             bob.sync().await.unwrap();
             assert_eq!(bob.conversations().unwrap(), []);
         }
+    });
+}
+
+#[test]
+fn a_newcomer_who_was_offline_has_the_item_for_a_first_name_that_was_given_after_the_invitation() {
+    simulate(async |service| {
+        let (ann, bob) = (
+            idle(service, "ann", Invitations::Accept).await,
+            idle(service, "bob", Invitations::Accept).await,
+        );
+        let anns = ann.create(NewGroup { members: vec![bob.person()], ..NewGroup::default() }).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        anns.rename("Harbour").await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        bob.sync().await.unwrap();
+        let mut query = TimelineQuery::default();
+        query.with_changes = true;
+        let last = bob.handle(anns.id().clone()).load(&query).unwrap().items.pop().unwrap();
+        assert_eq!(last.change.unwrap().kind, TimelineChangeKind::Renamed);
+    });
+}
+
+#[test]
+fn a_member_who_leaves_and_is_invited_again_on_one_branch_writes_and_stays() {
+    at_three_sites(async |service| {
+        let (members, id) = story(service, &["cy", "dan", "ann", "bob"]).await;
+        let [cy, _, ann, bob] = &members[..] else { panic!() };
+        let invitation =
+            Change::new().invite_with(bob.id().clone(), ann.claim_key_package(bob.id()).await.unwrap());
+        service.history.lock().early_welcomes = Some(Default::default());
+        service.split(&[0, 0, 1], Some(0)).await;
+        bob.leave(&id).await.unwrap();
+        ann.sync(&id).await.unwrap();
+        ann.update(&id).await.unwrap();
+        ann.commit(&id, invitation).await.unwrap();
+        // He joins, and cannot replace his KeyPackage without a quorum.
+        assert!(bob.join_waiting(QUIET).await.unwrap_err().is_temporary());
+        assert!(!bob.is_confirmed(&id).unwrap());
+        bob.send(&id, "back").await.unwrap();
+        heal(service, &id, &members).await;
+        assert!(cy.messages(&id, 0, 9).unwrap().iter().any(|message| message.body == b"back"));
+        assert_eq!(bob.group(&id).unwrap().status, Status::Active);
+        service.check(&id, &members);
     });
 }

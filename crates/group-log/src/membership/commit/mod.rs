@@ -227,7 +227,7 @@ impl<'a> Commit<'a> {
             }
             // A request to be added was authenticated when it was made. That holds unless the name has changed hands since.
             KeyCheck::Answered { generation: 0, .. }
-                if *by == Some(Proposer::Outsider) && judge.accounts.life(client, 0) == Life::Current =>
+                if leaf.is_requested && judge.accounts.life(client, 0) == Life::Current =>
             {
                 Ownership::Accepted(Some(0))
             }

@@ -34,6 +34,10 @@ use crate::{
     store::{OutboxItem, Status},
 };
 
+/// Removing a revoked member takes a request before reading the log, one for the commit and one after it. A removal by the user waits for
+/// no more than that, or a member could put it off by revoking one device after another.
+const REQUESTS_PER_REVOCATION: u32 = 3;
+
 /// The state of one run of the loop. Anything that must outlast the run is in the store.
 pub(super) struct Run {
     pub(super) goal: Goal,
@@ -43,6 +47,8 @@ pub(super) struct Run {
     /// A DeMLS group continues if no quorum lists the revoked members.
     pub(super) is_revocation_unanswered: bool,
     pub(super) was_refused_for_due: bool,
+    /// How often the run has asked for revoked members.
+    pub(super) revocation_requests: u32,
     /// Before it invites a member again, a run asks once whether that member's leaves are due.
     pub(super) has_asked_for_invitees: bool,
     /// A client whose branch has lost checks its inbox once.
@@ -100,6 +106,7 @@ impl GroupDriver<'_> {
             is_directory_down: matches!(goal, Goal::Messages(_)) && self.record()?.may_branch(),
             is_revocation_unanswered: false,
             was_refused_for_due: false,
+            revocation_requests: 0,
             has_asked_for_invitees: false,
             has_looked_for_welcome: false,
             has_tried_proposals: false,
@@ -135,7 +142,7 @@ impl GroupDriver<'_> {
                 Ok(Flow::Next) => {}
                 Ok(Flow::Progress) => {
                     budget.renew();
-                    (run.gaps, run.jitter_until) = (0, None);
+                    (run.gaps, run.revocation_requests, run.jitter_until) = (0, 0, None);
                 }
                 Ok(Flow::Setback(hint)) => budget.pause_after_setback(hint).await?,
                 Ok(Flow::Lost) => {
@@ -238,7 +245,7 @@ impl GroupDriver<'_> {
                 _ => self.revoked_members(),
             },
             first_item: first.map(|(item, precedes_removals)| FirstItem {
-                precedes_removals,
+                precedes_removals: precedes_removals && run.revocation_requests <= REQUESTS_PER_REVOCATION,
                 id: item.id,
                 is_encrypted: !item.message.is_empty(),
                 is_proposal: !item.is_message(),

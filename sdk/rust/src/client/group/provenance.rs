@@ -26,7 +26,8 @@ impl GroupDriver<'_> {
         if welcome.seq == 0 {
             return self.branch_commit(welcome).await;
         }
-        let entry = Entry::try_from(self.log_entry(welcome).await?)?;
+        let entry = self.log_entry(welcome).await?;
+        let (accepted_ms, entry) = (Some(entry.accepted_ms).filter(|ms| *ms > 0), Entry::try_from(entry)?);
         let is_named = entry.seq == welcome.seq
             && entry.chain.0[..] == welcome.chain_hash
             && entry.state_id.0[..] == welcome.state_id;
@@ -34,6 +35,7 @@ impl GroupDriver<'_> {
             entry.author.filter(|_| is_named).and_then(|by| AcceptedEntry::new(&by, entry.content));
         let mut accepted = accepted
             .ok_or_else(|| Error::Protocol("a Welcome does not match the entry that it names".into()))?;
+        accepted.accepted_ms = accepted_ms;
         if accepted.is_lean {
             let request =
                 GetRatchetTreeRequest { group_id: self.group.to_bytes(), seq: welcome.seq, omit_tree: true };

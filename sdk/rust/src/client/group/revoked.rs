@@ -97,6 +97,7 @@ impl GroupDriver<'_> {
                 known.members = members;
             }
         };
+        run.revocation_requests += 1;
         let lost = self.lost_invitees(run)?;
         let Some(Listed { revoked, new_devices, repeatable }) = self.list_revoked(run, &lost).await? else {
             // The request is repeated when the quorum is back.

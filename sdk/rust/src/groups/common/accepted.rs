@@ -19,6 +19,8 @@ const PUBLIC_MESSAGE: [u8; 4] = [0, 1, 0, 1];
 pub(crate) struct AcceptedEntry {
     /// The submitter, as the gateway authenticated it.
     pub(crate) author: MemberId,
+    /// When the log accepted it. Unknown on a branch.
+    pub(crate) accepted_ms: Option<u64>,
     /// `None` for a create.
     commit: Option<Bytes>,
     /// The GroupInfo of the resulting state. Empty if none is known.
@@ -37,7 +39,7 @@ impl AcceptedEntry {
             Content::Commit(commit) => (Some(commit.message), commit.group_info, commit.welcome.is_empty()),
             _ => return None,
         };
-        Some(Self { author: author.into(), commit, group_info, is_lean, tree: None })
+        Some(Self { author: author.into(), accepted_ms: None, commit, group_info, is_lean, tree: None })
     }
 
     fn public_commit(&self) -> Option<&[u8]> {

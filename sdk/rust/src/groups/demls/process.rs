@@ -12,7 +12,7 @@ use crate::{
     event::EventKind,
     groups::common::{changes::check_sender, identity::client_id_of, keeps_a_leaf, roles},
     model::{MemberKey, Place, Roster},
-    store::branch_entries::KnownEntry,
+    store::{branch_entries::KnownEntry, changes},
 };
 
 /// An entry, and where it is.
@@ -114,6 +114,10 @@ impl BranchWork<'_> {
         if !stays {
             let after = Roster::of(merged.next.mls());
             self.tell_new_keys(&before, &after);
+            if made.is_final() {
+                let gone = Vec::from_iter(before.ids().difference(&after.ids()).copied());
+                changes::note_departures(self.db, &self.group, &gone, merged.next.mls().epoch().as_u64())?;
+            }
             self.record.has_new_leaf = own.is_some_and(|own| after.ids().contains(&own[..]));
         }
         let mut change = StateChange::new().put(made.parent, None, &merged.parent);

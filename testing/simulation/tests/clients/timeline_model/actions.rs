@@ -9,13 +9,14 @@ use mls_client::{
 
 use super::{
     DISHONEST,
+    compare::is_unaccepted,
     device::{Deed, Device},
     format,
     history::History,
     holdings::{UNNAMED, Where},
     ledger::pair,
     now_ms,
-    reference::{Item, Message, Stage, without_selectors},
+    reference::{Item, Kind, Message, Stage, without_selectors},
 };
 
 const EMOJIS: [&str; 3] = ["👍", "❤", "❤\u{fe0f}"];
@@ -288,6 +289,18 @@ impl History<'_> {
         };
         let mut names = Vec::from_iter(source.has.conversations(ledger).into_iter().filter(is_settled));
         names.retain(|name| source.listed(ledger, name).is_some_and(|listed| !listed.is_invitation));
+        // An archive leaves out what has come with an invitation that was withdrawn.
+        names.retain(|name| {
+            let parts = source.parts(ledger, name);
+            let is_invited = |id| {
+                parts.iter().any(|part| is_unaccepted(part) && source.has.came_with_invitation(part.id(), id))
+            };
+            !source
+                .has
+                .held
+                .iter()
+                .any(|held| !matches!(held.said.kind, Kind::Edit { .. }) && is_invited(&held.said.id))
+        });
         let groups = Vec::from_iter(names.iter().map(|name| source.group(ledger, name)));
         println!("{} gives {} an archive of {names:?}", source.name, target.name);
         let key = [7; 32];

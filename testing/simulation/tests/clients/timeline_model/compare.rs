@@ -28,7 +28,7 @@ pub(super) fn whole(group: &Group) -> Vec<TimelineItem> {
     page.items
 }
 
-fn is_unaccepted(group: &Group) -> bool {
+pub(super) fn is_unaccepted(group: &Group) -> bool {
     matches!(group.id(), AnyGroupId::Logged(_)) && group.state().unwrap().is_unaccepted
 }
 

@@ -35,6 +35,7 @@ impl History<'_> {
             println!("{DISHONEST} makes herself the admin of a direct conversation");
             let client = self.devices[at].app().client();
             attempt(async { Ok(client.set_member_rights(id, Rights::EVERYBODY).await?) }).await;
+            self.observe();
         }
         let known =
             Vec::from_iter(self.devices[at].has.held.iter().filter(|held| held.said.group == group).cloned());

@@ -8,6 +8,7 @@ use mls_client::{AnyGroupId, app::TimelineItem};
 
 use super::{
     DISHONEST, STRANGER,
+    compare::is_unaccepted,
     device::Device,
     episodes::Promise,
     format,
@@ -60,7 +61,7 @@ impl History<'_> {
         let (log, Some(reading)) = (&ledger.logs[group], device.has.groups.get(group)) else {
             return Some(format!("has not joined {name}"));
         };
-        if reading.last < log.end {
+        if reading.last < log.end && !log.is_closed {
             return Some(format!("has read {name} up to {} of {}", reading.last, log.end));
         }
         let (joined, firsts) = (
@@ -136,12 +137,19 @@ impl History<'_> {
             let is_needless = shown.is_empty() || self.is_invitation(at, conversation);
             return assert!(is_needless, "{} does not list {conversation}", device.name);
         };
-        let shown = if listed.is_invitation { &[] } else { shown };
+        let parts = device.parts(&self.ledger, conversation);
+        let unaccepted = Vec::from_iter(parts.iter().filter(|part| is_unaccepted(part)));
+        let is_invited = |item: &TimelineItem| {
+            unaccepted.iter().any(|part| device.has.came_with_invitation(part.id(), &item.id))
+        };
+        let is_hidden =
+            listed.is_invitation || shown.iter().rfind(|item| !item.is_quiet).is_some_and(is_invited);
+        let shown = if is_hidden { &[] } else { shown };
         let last = shown
             .iter()
             .rfind(|item| !item.is_quiet)
             .map(|last| TimelineItem { reactions: Vec::new(), ..last.clone() });
-        let unread = shown.iter().filter(|item| item.is_unread).count();
+        let unread = shown.iter().filter(|item| item.is_unread && !is_invited(item)).count();
         assert_eq!(
             (listed.last_message, listed.unread as usize),
             (last, unread),

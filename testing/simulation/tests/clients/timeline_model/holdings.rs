@@ -41,7 +41,7 @@ pub(super) struct Held {
     /// For an own message, its number in the outbox.
     number: Option<u64>,
     /// The entry by which the device had joined the group when the message came.
-    stay: u64,
+    stay: Option<u64>,
     /// If it was provisional when the device was removed: whether it counts there, and whether as an admin's. That is for good.
     verdict: Option<(bool, bool)>,
 }
@@ -105,7 +105,8 @@ impl Holdings {
         let own = self.unsent.iter().position(is_this).filter(|_| said.sender == self.device);
         let number = own.map(|index| self.unsent.remove(index).number);
         self.touch(ledger, &said.group);
-        let stay = self.groups.get(&said.group).map_or(0, |reading| reading.stay);
+        // The event for an own message can follow a new invitation, but the user has not written it since.
+        let stay = self.groups.get(&said.group).filter(|_| number.is_none()).map(|reading| reading.stay);
         self.held.push(Held {
             said: said.into(),
             body,
@@ -180,7 +181,7 @@ impl Holdings {
                     |held: &&mut Held| held.said.group == *group && matches!(held.place, Where::Branch);
                 for held in self.held.iter_mut().filter(is_provisional) {
                     let entry = &ledger.entries[&held.entry.unwrap()];
-                    let counts = held.number.is_none() && !ledger.has_removed_author(group, end - 1, entry);
+                    let counts = held.number.is_none() && !ledger.has_removed_author(group, end, entry);
                     held.verdict = Some((counts, ledger.is_admin(group, end - 1, &entry.author)));
                 }
                 self.strand(group, end);
@@ -256,7 +257,7 @@ impl Holdings {
                     place,
                     is_imported: false,
                     number,
-                    stay: 0,
+                    stay: None,
                     verdict: None,
                 });
             } else {
@@ -296,7 +297,7 @@ impl Holdings {
     /// Whether the device has a message only since it last joined a group.
     pub(super) fn came_with_invitation(&self, group: &AnyGroupId, id: &str) -> bool {
         let copies = || self.held.iter().filter(|held| held.said.id == id && held.said.group == *group);
-        let is_new = |held: &Held| !held.is_imported && held.stay == self.groups[group].stay;
+        let is_new = |held: &Held| !held.is_imported && held.stay == Some(self.groups[group].stay);
         let was_replaced =
             |old: &Held| old.is_imported && copies().any(|held| is_new(held) && held.entry == old.entry);
         copies().any(is_new) && copies().all(|held| is_new(held) || was_replaced(held))
@@ -305,7 +306,8 @@ impl Holdings {
     /// An invitation was declined. Edits and deletions of the messages that stay are not undone.
     pub(super) fn decline(&mut self, ledger: &Ledger, group: &AnyGroupId) {
         let stay = self.groups[group].stay;
-        let is_new = |held: &mut Held| held.said.group == *group && !held.is_imported && held.stay == stay;
+        let is_new =
+            |held: &mut Held| held.said.group == *group && !held.is_imported && held.stay == Some(stay);
         let new = Vec::from_iter(self.held.extract_if(.., is_new));
         let stays = BTreeSet::from_iter(self.held.iter().map(|held| held.said.id.clone()));
         let changes_history = |held: &Held| match &held.said.kind {

@@ -82,6 +82,7 @@ pub(super) struct Log {
     pub(super) is_demls: bool,
     /// The number of the last entry.
     pub(super) end: u64,
+    pub(super) is_closed: bool,
     /// The create and the commits, by their numbers.
     pub(super) states: BTreeMap<u64, StateId>,
     pub(super) authors: BTreeMap<u64, String>,
@@ -178,6 +179,7 @@ impl Ledger {
         let author =
             String::from_utf8(author.map(|author| author.as_bytes().to_vec()).unwrap_or_default()).unwrap();
         log.end = seq;
+        log.is_closed |= matches!(item, Item::Content(Content::Close));
         let (roster, ids) = match &item {
             Item::Content(Content::Create(create)) => {
                 log.is_demls = create.kind == GroupKind::Demls;

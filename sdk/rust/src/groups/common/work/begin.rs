@@ -14,11 +14,15 @@ use crate::{
         demls::{self, BranchWork},
         mls::{self, GroupWork},
     },
+    intents::Action,
     model::{
-        ExternalJoinReason, LeftReason, Roster, Values,
+        Committed, ExternalJoinReason, LeftReason, Roster, Values,
         timeline::{Change, ChangeKind},
     },
-    store::{GroupRecord, IDENTITY, Provenance, Resync, Status, conversations, groups, namespace, timeline},
+    store::{
+        GroupRecord, IDENTITY, OutboxItem, Provenance, Resync, Status, conversations, groups, namespace,
+        timeline,
+    },
 };
 
 impl<'a> Work<'a> {
@@ -55,7 +59,7 @@ impl<'a> Work<'a> {
         reason: ExternalJoinReason,
     ) -> Result<(StateId, Self), Error> {
         let (known, policy) = Work::last_known(db, crypto, &external.group)?;
-        let is_new_stay = begin_stay(db, &external.group)?;
+        let is_new_stay = begin_stay(db, &external.group, false)?;
         let published = external.read()?;
         if reason != ExternalJoinReason::Unvouched
             && known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &published))
@@ -94,8 +98,9 @@ impl<'a> Work<'a> {
     ) -> Result<(bool, Self), Error> {
         let (known, old_policy) = Work::last_known(db, crypto, &invitation.group)?;
         let known = known.filter(|_| !invitation.leaves_branch);
-        let is_new_stay = begin_stay(db, &invitation.group)?;
+        let is_new_stay = begin_stay(db, &invitation.group, invitation.leaves_branch && invitation.seq == 0)?;
         let (seq, before) = (invitation.seq, namespace::values(db, IDENTITY)?);
+        let joined_ms = invitation.entry.accepted_ms.unwrap_or_else(|| timeline::now_ms().unsigned_abs());
         let (inviter, shows_leaves) = (invitation.entry.author.clone(), invitation.entry.shows_leaves());
         let provenance = invitation.entry.provenance(invitation.provenance.clone(), invitation.epoch);
         let provider = Provider::new(Arc::clone(crypto), before.clone());
@@ -111,6 +116,11 @@ impl<'a> Work<'a> {
         work.load_intents(db)?;
         work.intents.resync();
         work.record.leaving = false;
+        if is_new_stay {
+            let leave = work.intents.keys(|intent| intent.action == Action::Leave);
+            work.intents.complete(&leave, &Committed::NothingToDo, None);
+            work.outbox.retain(OutboxItem::is_message);
+        }
         if let Some(known) = known {
             // Anybody can make a Welcome from a published KeyPackage, and this one replaces a state that was held.
             let vouched = work.look(|mls| known.members.vouches_for_state(mls).then(|| Roster::of(mls)))?;
@@ -127,7 +137,7 @@ impl<'a> Work<'a> {
             work.note_changes([Change { kind: ChangeKind::Joined, subject, by: inviter.0.clone() }]);
         }
         work.record.inviter = Some(inviter);
-        work.record.joined_ms = timeline::now_ms().unsigned_abs();
+        work.record.joined_ms = joined_ms;
         work.tell_longer_retention(old_policy.unwrap_or_default());
         namespace::write(db, IDENTITY, &before, &after)?;
         Ok((before != after, work))
@@ -177,9 +187,11 @@ impl Base {
     }
 }
 
-/// Returns whether joining begins a new stay in the group, which needs the user's consent again.
-fn begin_stay(db: &Connection, group: &GroupId) -> Result<bool, Error> {
-    let is_new = groups::read_record(db, group)?.is_none_or(|record| record.has_ended());
+/// Returns whether joining begins a new stay in the group, which needs the user's consent again. A branch that has removed this client
+/// ends a stay only if the client has asked to leave.
+fn begin_stay(db: &Connection, group: &GroupId, is_removed_on_branch: bool) -> Result<bool, Error> {
+    let has_left = |record: &GroupRecord| is_removed_on_branch && record.leaving && !record.has_new_leaf;
+    let is_new = groups::read_record(db, group)?.is_none_or(|record| record.has_ended() || has_left(&record));
     if is_new {
         conversations::begin_stay(db, &group.into())?;
     }
