@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use concordat_proto::{
-    convert::{BRANCH_LOST, CUT_OFF, LOST_WITHDRAWN, WireError},
+    convert::{BRANCH_LOST, CUT_OFF, LOST_WITHDRAWN, REMOVED_AT, WireError},
     log::v1::{Reason, Refused},
 };
 use group_log::ChainHash;
@@ -46,6 +46,10 @@ pub enum GatewayError {
     Unauthenticated(String),
     #[error("{0}")]
     Denied(String),
+    #[error(
+        "this client was removed from the group; it can read the log up to entry {until}, and must be added again to rejoin"
+    )]
+    Removed { until: u64 },
     /// Devices are not woken there.
     #[error(
         "this gateway does not allow that push service; ask its operator to allow it (--push-host), or use another one"
@@ -134,7 +138,7 @@ impl GatewayError {
             Self::NotListening => Reason::NotListening,
             Self::Refused(refused) => refused.reason(),
             Self::Unauthenticated(_) => Reason::Unauthenticated,
-            Self::Denied(_) | Self::BranchLost(_) => Reason::PermissionDenied,
+            Self::Denied(_) | Self::Removed { .. } | Self::BranchLost(_) => Reason::PermissionDenied,
             Self::PushServiceNotAllowed => Reason::PushServiceNotAllowed,
             Self::Quota { .. } => Reason::Quota,
             Self::NoQuorum | Self::Unreachable(_) | Self::CutOff | Self::CannotJudge(_) | Self::Stopping => {
@@ -199,6 +203,7 @@ impl GatewayError {
             Self::BadField { field, expected, got } => {
                 vec![fact("field", field), fact("expected", expected), fact("got", got)]
             }
+            Self::Removed { until } => vec![fact(REMOVED_AT, until)],
             Self::CutOff => vec![fact(CUT_OFF, &true)],
             Self::BranchLost(fate) => vec![fact(BRANCH_LOST, fate)],
             Self::CommitInvalid(error) => vec![fact("detail", &error.detail)],

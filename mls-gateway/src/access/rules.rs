@@ -44,9 +44,7 @@ impl Standing {
         match (self, denial) {
             (Self::Former(Tenure { until, .. }), Denial::Stranger) if until > 0 => {
                 metrics::refusal("not_a_member");
-                GatewayError::denied(format!(
-                    "this client was removed from the group; it can read the log up to entry {until}, and must be added again to rejoin"
-                ))
+                GatewayError::Removed { until }
             }
             _ => denial.into(),
         }

@@ -51,7 +51,7 @@ impl Admission {
         *request.headers_mut() = metadata.into_headers();
         principal.inspect_err(|error| {
             metrics::refusal(match error {
-                GatewayError::Denied(_) => "denied",
+                GatewayError::Denied(_) | GatewayError::Removed { .. } => "denied",
                 _ => "unauthenticated",
             });
         })

@@ -175,7 +175,11 @@ impl Group {
         freshness: Freshness,
     ) -> Result<(), GatewayError> {
         match self.require_member(delivery, client, freshness).await {
-            Err(denied @ (GatewayError::Denied(_) | GatewayError::BranchLost(_))) => {
+            Err(
+                denied @ (GatewayError::Denied(_)
+                | GatewayError::Removed { .. }
+                | GatewayError::BranchLost(_)),
+            ) => {
                 // The refusal has brought the members up to date.
                 let members = self.members(delivery, Freshness::ANY).await?;
                 let may_join = has_person(&members, client)

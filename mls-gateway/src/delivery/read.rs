@@ -64,7 +64,7 @@ impl Delivery {
         let mut shown = page.entries.len();
         for (at, entry) in page.entries.iter().enumerate().filter(|(_, entry)| changes_members(entry)) {
             match group.require_reader(self, reader, entry.seq, Freshness::Entry(entry.seq)).await {
-                Err(GatewayError::Denied(_) | GatewayError::BranchLost(_)) => {
+                Err(GatewayError::Denied(_) | GatewayError::Removed { .. } | GatewayError::BranchLost(_)) => {
                     shown = at + 1;
                     break;
                 }

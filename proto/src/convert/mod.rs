@@ -24,7 +24,7 @@ pub use membership::{
 };
 pub use refusal::{
     BRANCH_LOST, CUT_OFF, DELETED_FACT, LOST_JOIN, LOST_WAIT, LOST_WITHDRAWN, NEEDS_TREE, NOT_CREATED,
-    REVOKED, refused, shut_out,
+    REMOVED_AT, REVOKED, refused, shut_out,
 };
 pub use void::{AFTER_VOID, report};
 

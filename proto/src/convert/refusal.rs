@@ -19,6 +19,9 @@ pub const CUT_OFF: &str = "cut_off";
 /// Metadata key that explains why a group that a site created locally has ended.
 pub const NOT_CREATED: &str = "not_created";
 
+/// Metadata key with the number of the entry that has last removed the caller from a group.
+pub const REMOVED_AT: &str = "removed_at";
+
 /// Metadata key that notifies a client that the branch on which it was added has lost. Its value is one of
 /// the next three constants.
 pub const BRANCH_LOST: &str = "branch_lost";

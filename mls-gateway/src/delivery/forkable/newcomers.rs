@@ -185,7 +185,8 @@ impl Forkable {
         error: GatewayError,
     ) -> GatewayError {
         let fact = async {
-            let is_lost = matches!(error, GatewayError::Denied(_)) && self.copy.rows.lost(client)?.is_some();
+            let is_lost = matches!(error, GatewayError::Denied(_) | GatewayError::Removed { .. })
+                && self.copy.rows.lost(client)?.is_some();
             let Some(head) = self.copy.head()?.filter(|_| is_lost) else { return Ok(None) };
             if self.copy.is_member(client).await? {
                 return Ok(None);

@@ -57,8 +57,9 @@ impl<'a> Timelines<'a> {
         let timeline = &self.open[&message.group];
         let reader = &timeline.reader;
         let Some(item) = reader.item(&message.header.id)? else { return Ok(None) };
-        // The edit of a quiet message is in the index.
+        // The index has the edit of a quiet message, and an own message that has failed on a branch.
         if item.is_quiet
+            || item.is_unsent()
             || self.app.came_with_invitation(self.db, &item)?
             || reader
                 .current(&item)?

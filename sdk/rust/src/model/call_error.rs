@@ -3,7 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use concordat_proto::{
-    convert::{BRANCH_LOST, CUT_OFF, DELETED_FACT},
+    convert::{BRANCH_LOST, CUT_OFF, DELETED_FACT, REMOVED_AT},
     log::v1::Reason,
 };
 use service_kit::status::StatusFacts;
@@ -116,6 +116,11 @@ impl CallError {
     /// What becomes of this client's addition, if it is refused because that was made on a branch that has lost.
     pub(crate) fn branch_lost(&self) -> Option<&str> {
         self.facts.get(BRANCH_LOST).map(String::as_str)
+    }
+
+    /// The entry that has last removed this client, if it is refused for that.
+    pub(crate) fn removed_at(&self) -> Option<u64> {
+        self.facts.get(REMOVED_AT)?.parse().ok()
     }
 
     fn describe(&self) -> String {

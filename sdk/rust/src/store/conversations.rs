@@ -4,7 +4,7 @@
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{GroupRecord, bounds, rows, timeline, unread};
-use crate::model::{AnyGroupId, MessageId, StoreError, timeline::direct::Pair};
+use crate::model::{AnyGroupId, StoreError, timeline::direct::Pair};
 
 /// A group's row.
 #[derive(Debug, Clone, Default)]
@@ -107,10 +107,10 @@ pub(crate) fn archived(db: &Connection) -> Result<Vec<AnyGroupId>, StoreError> {
 /// Completes a transaction that may have stored messages.
 pub(crate) fn catch_up(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
     let mut query = db.prepare_cached("SELECT read_id FROM conversations WHERE group_id = ?1")?;
-    match query.query_row([group.key()], |row| row.get::<_, Option<_>>(0)).optional()? {
+    match query.query_row([group.key()], |row| row.get::<_, Option<Vec<u8>>>(0)).optional()? {
         None => ensure(db, group),
         Some(None) => Ok(()),
-        Some(Some(id)) => unread::read_up_to(db, group, &MessageId(id)).map(drop),
+        Some(Some(waiting)) => unread::apply_waiting(db, group, &waiting),
     }
 }
 

@@ -6,7 +6,7 @@ use rusqlite::{Connection, params};
 use sha2::{Digest, Sha256};
 
 use super::{
-    conversations,
+    conversations, effects,
     rows::{self, MERGE_KEY},
     timeline::{self, clamp},
 };
@@ -28,6 +28,9 @@ pub(crate) struct Position {
     /// Its position in the log, for a device that lacks the message; or its number in the stream.
     #[prost(int64, tag = 3)]
     pub(crate) rank: i64,
+    /// When the log accepted it, or 0 if that is not known.
+    #[prost(uint64, tag = 4)]
+    pub(crate) time_ms: u64,
 }
 
 /// Names a group, or a stream in it, in the account's records.
@@ -102,12 +105,34 @@ pub(crate) fn mark_read(
     Ok(has_changed)
 }
 
+/// Applies the position that waits for its message, if that has arrived.
+pub(super) fn apply_waiting(db: &Connection, group: &AnyGroupId, stored: &[u8]) -> Result<(), StoreError> {
+    let Some((id, time_ms)) = stored.split_first_chunk() else { return Ok(()) };
+    read_up_to(db, group, &MessageId(*id), time_ms.try_into().map_or(0, u64::from_be_bytes)).map(drop)
+}
+
 /// Another device has read everything up to `id`, which may not have arrived here yet. Returns whether any message was unread.
-pub(super) fn read_up_to(db: &Connection, group: &AnyGroupId, id: &MessageId) -> Result<bool, StoreError> {
+fn read_up_to(db: &Connection, group: &AnyGroupId, id: &MessageId, time_ms: u64) -> Result<bool, StoreError> {
     let found = rows::find(db, group, id)?.filter(Message::is_final);
     let update = "UPDATE conversations SET read_id = ?2 WHERE group_id = ?1 AND read_id IS NOT ?2";
-    db.prepare_cached(update)?.execute(params![group.key(), found.is_none().then_some(id.0)])?;
-    found.map_or(Ok(false), |message| clear(db, group, message.order, i64::MAX))
+    let waiting = found.is_none().then(|| [&id.0[..], &time_ms.to_be_bytes()].concat());
+    db.prepare_cached(update)?.execute(params![group.key(), waiting])?;
+    let Some(message) = found else { return Ok(false) };
+    if time_ms == 0 || accepted_ms(db, &message)? <= time_ms {
+        return clear(db, group, message.order, i64::MAX);
+    }
+    // This device has only a replay or a resend, and the person has not read what came before that copy.
+    effects::update(db, &message, "is_unread = ?3", 0)?;
+    Ok(clear(db, group, message.order, clamp(time_ms) - 1)? || message.is_unread)
+}
+
+/// 0 if it is not known.
+fn accepted_ms(db: &Connection, message: &Message) -> Result<u64, StoreError> {
+    let mut query =
+        db.prepare_cached("SELECT coalesce(accepted_ms, 0) FROM messages WHERE group_id = ?1 AND seq = ?2")?;
+    Ok(query
+        .query_row(params![message.group.key(), message.order.1], |row| row.get(0))
+        .map(i64::unsigned_abs)?)
 }
 
 /// Whether the person has read a message of a DiMLS stream that arrives here only now.
@@ -158,7 +183,7 @@ pub(crate) fn apply(db: &Connection, positions: &[&Position]) -> Result<Vec<AnyG
             // The message may have been sent between an export and this device's join, and then never arrives.
             let imported = "UPDATE messages INDEXED BY unread_messages SET is_unread = 0 WHERE group_id = ?1 AND is_unread AND position <= ?2 AND seq < 0";
             has_changed = (db.prepare_cached(imported)?.execute(params![group.key(), read.rank])? > 0)
-                | read_up_to(db, &group, &MessageId(id))?;
+                | read_up_to(db, &group, &MessageId(id), read.time_ms)?;
         }
         if has_changed {
             changed.push(group);
@@ -183,6 +208,7 @@ pub(crate) fn positions(db: &Connection, group: &AnyGroupId) -> Result<(Vec<Posi
                 key: key_of(group, Some(&row.get::<_, Vec<u8>>(0)?)),
                 id: Vec::new(),
                 rank: row.get(1)?,
+                time_ms: 0,
             })
         })?;
         return Ok((streams.collect::<Result<_, _>>()?, false));
@@ -201,7 +227,8 @@ pub(crate) fn positions(db: &Connection, group: &AnyGroupId) -> Result<(Vec<Posi
     let Some(last) = last_before(end.min((i64::MAX, 0)))? else { return Ok((Vec::new(), may_move)) };
     // The id that older versions know, too.
     let id = rows::Rows::of(db, group)?.reference_to(&last)?.id;
-    Ok((vec![Position { key: key_of(group, None), id: id.0.into(), rank: last.order.0 }], may_move))
+    let (rank, time_ms) = (last.order.0, accepted_ms(db, &last)?);
+    Ok((vec![Position { key: key_of(group, None), id: id.0.into(), rank, time_ms }], may_move))
 }
 
 /// Whether this device's position in a group is ahead of the one in the account's record.

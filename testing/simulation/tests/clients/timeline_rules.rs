@@ -399,3 +399,23 @@ fn a_member_who_leaves_and_is_invited_again_on_one_branch_writes_and_stays() {
         service.check(&id, &members);
     });
 }
+
+#[test]
+fn a_device_that_was_offline_while_it_was_removed_twice_learns_that_it_is_out() {
+    simulate(async |service| {
+        let (ann, bob) = (
+            idle(service, "ann", Invitations::Accept).await,
+            idle(service, "bob", Invitations::Accept).await,
+        );
+        for kind in KINDS {
+            let (anns, bobs) = pair(&ann, &bob, kind).await;
+            let queued = bobs.post("anybody there?").await.unwrap();
+            anns.remove(&["bob"]).await.unwrap();
+            anns.invite(&["bob"]).await.unwrap();
+            anns.remove(&["bob"]).await.unwrap();
+            bob.sync().await.unwrap();
+            assert_eq!(bobs.state().unwrap().status, GroupStatus::Removed);
+            assert_eq!(failure(&bobs, &queued), Some(ErrorReason::NotAMember));
+        }
+    });
+}

@@ -37,6 +37,9 @@ impl GroupDriver<'_> {
                 Ok(record) if !record.takes_part() => return,
                 Ok(_) => match self.follow_once(handle, &mut backoff).await {
                     Err(Error::Call(error)) if error.branch_lost().is_some() => self.wait_to_be_added().await,
+                    Err(Error::Call(error)) if error.removed_at().is_some() => {
+                        self.unless_removed(Err(error.into())).await
+                    }
                     Err(error) if error.is_out_of_place() => {
                         tracing::debug!(%error, "a group can not be followed from here");
                         self.resync_after_jitter().await

@@ -19,6 +19,7 @@ use crate::{
     groups::common::{wire, work::GroupView},
     limits::READ_PAGE_ENTRIES,
     model::CallError,
+    store::Status,
 };
 
 impl Client {
@@ -152,6 +153,16 @@ impl GroupDriver<'_> {
                 }
                 Err(error) if error.is_deleted() => {
                     self.find_deleted(&error)?;
+                    return if seq == 0 { Ok(()) } else { Err(error.into()) };
+                }
+                // This client was removed, added and removed again, and may read only the entries of the last
+                // membership.
+                Err(error)
+                    if error.removed_at().is_some_and(|at| at > record.seq)
+                        && record.status == Status::Active
+                        && record.only_way_in().is_none() =>
+                {
+                    self.find_removed()?;
                     return if seq == 0 { Ok(()) } else { Err(error.into()) };
                 }
                 Err(error) if error.branch_lost().is_some() && record.only_way_in().is_some() => {

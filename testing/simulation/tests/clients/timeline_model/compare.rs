@@ -73,6 +73,15 @@ fn describe(reference: &Reference, item: &TimelineItem) -> Item {
     }
 }
 
+fn print_messages(reference: &Reference) {
+    for Message { said, stage, by_member, by_admin, position, .. } in &reference.messages {
+        let (id, sender, kind, text) = (&said.id, &said.sender, &said.kind, &said.text);
+        println!(
+            "{position:?} {stage:?} {id} {sender} member {by_member} admin {by_admin} {kind:?} {text:.30}"
+        );
+    }
+}
+
 /// Keeps only the order that the specification fixes.
 fn normalize(reference: &Reference, items: &mut [Item]) {
     items.sort_by_cached_key(|item| reference.find(&item.id).map(|message| message.lane.clone()));
@@ -147,12 +156,7 @@ impl History<'_> {
         if let Some(index) =
             (0..expected.len().max(actual.len())).find(|n| expected.get(*n) != actual.get(*n))
         {
-            for Message { said, stage, by_member, by_admin, position, .. } in &reference.messages {
-                let (id, sender, kind, text) = (&said.id, &said.sender, &said.kind, &said.text);
-                println!(
-                    "{position:?} {stage:?} {id} {sender} member {by_member} admin {by_admin} {kind:?} {text:.30}"
-                );
-            }
+            print_messages(&reference);
             let [actual, expected] = [&actual, &expected].map(|items| format!("{:?}", items.get(index)));
             panic!(
                 "item {index} of {conversation} at {} is\n{actual:.900}\nand not\n{expected:.900}",
@@ -264,7 +268,14 @@ impl History<'_> {
         for part in device.parts(&self.ledger, conversation).iter().filter(|part| is_unaccepted(part)) {
             expected.retain(|(id, _)| !device.has.came_with_invitation(part.id(), id));
         }
-        assert_eq!(hits, Vec::from_iter(expected.iter().cloned()), "{context}");
+        let found = BTreeSet::from_iter(hits.iter().cloned());
+        if found != expected || hits.len() != found.len() {
+            print_messages(reference);
+            panic!(
+                "the hits {context} differ in {:?}",
+                found.symmetric_difference(&expected).collect::<Vec<_>>()
+            );
+        }
         let texts =
             device.has.held.iter().filter(|held| self.ledger.conversations[&held.said.group] == conversation);
         if let Some(word) =

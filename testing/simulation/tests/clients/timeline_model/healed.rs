@@ -24,12 +24,13 @@ impl History<'_> {
     pub(super) fn unfinished(&self) -> Option<String> {
         self.running().find_map(|at| {
             let device = &self.devices[at];
-            let queued = device
-                .has
-                .unsent
-                .iter()
-                .find(|own| !own.has_failed)
-                .map(|own| format!("has queued {:?}", own.said));
+            let queued = device.has.unsent.iter().find(|own| !own.has_failed).map(|own| {
+                format!(
+                    "has queued {:?} in {:?}",
+                    own.said,
+                    device.app().handle(own.said.group.clone()).state()
+                )
+            });
             let provisional = device.has.held.iter().find(|held| matches!(held.place, Where::Branch));
             let problem = queued
                 .or(provisional.map(|held| format!("has the provisional {:?}", held.said)))

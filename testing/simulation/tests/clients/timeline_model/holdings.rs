@@ -121,6 +121,9 @@ impl Holdings {
 
     pub(super) fn hear(&mut self, ledger: &Ledger, group: &AnyGroupId, event: EventKind) {
         let reading = *self.groups.entry(group.clone()).or_default();
+        if let EventKind::Joined { .. } | EventKind::Left { .. } | EventKind::MessageSent { .. } = event {
+            println!("        {} in {}: {event:?}", self.device, ledger.conversations[group]);
+        }
         match event {
             EventKind::MessageReceived { place, body, .. } | EventKind::MessageSent { place, body, .. } => {
                 let (log, body) = (&ledger.logs[group], Bytes::from(body));
