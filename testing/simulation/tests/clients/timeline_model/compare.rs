@@ -133,8 +133,9 @@ impl History<'_> {
     }
 
     pub(super) fn compare(&mut self, at: usize, conversation: &str) -> (Reference, Vec<TimelineItem>) {
+        let reference = self.devices[at].reference(&self.ledger, conversation);
+        self.devices[at].seen.forget_undone(&reference);
         let device = &self.devices[at];
-        let reference = device.reference(&self.ledger, conversation);
         let shown = whole(&self.pick(device.parts(&self.ledger, conversation)).unwrap());
         let read = shown
             .iter()

@@ -47,6 +47,17 @@ pub(super) struct Seen {
     /// Their groups, for which the device shares a position.
     pub(super) has_marked_in: BTreeSet<AnyGroupId>,
     pub(super) notified: BTreeSet<Id>,
+    undone: BTreeSet<Id>,
+}
+
+impl Seen {
+    pub(super) fn forget_undone(&mut self, reference: &Reference) {
+        for id in reference.undone().filter(|id| self.undone.insert((*id).clone())) {
+            [&mut self.read, &mut self.marked, &mut self.notified]
+                .into_iter()
+                .for_each(|ids| _ = ids.remove(id));
+        }
+    }
 }
 
 /// What the user has just done to the outbox.

@@ -320,6 +320,14 @@ impl Reference {
         self.messages.iter().filter(is_kept).chain(uncounted)
     }
 
+    /// The messages that have not counted at their first place. One that is retried is new to the user.
+    pub(super) fn undone(&self) -> impl Iterator<Item = &Id> {
+        let is_first = |void: &&Message| {
+            self.find(&void.id).is_none_or(|copy| copy.position.is_none() || copy.position > void.position)
+        };
+        self.uncounted.iter().filter(is_first).map(|void| &void.id)
+    }
+
     /// Whether its author's deletion of a message was undone, which leaves it read.
     pub(super) fn has_reappeared(&self, message: &Message) -> bool {
         self.uncounted.iter().any(|undone| {
