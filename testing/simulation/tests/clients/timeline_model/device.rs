@@ -186,9 +186,12 @@ impl Device {
             }
             let has_queued =
                 self.has.unsent.iter().any(|own| own.said.group == *group.id() && !own.has_failed);
-            // A group that is known only from an archive has no outbox.
-            let waiting = (has_queued || deed != Deed::Nothing).then(|| group.waiting().ok()).flatten();
-            self.has.see_outbox(ledger, group.id(), &waiting.unwrap_or_default(), deed == Deed::TookBack);
+            // A group that is known only from an archive has no outbox, and a stopped app has closed its DiMLS groups.
+            if let Ok(waiting) =
+                if has_queued || deed != Deed::Nothing { group.waiting() } else { Ok(Vec::new()) }
+            {
+                self.has.see_outbox(ledger, group.id(), &waiting, deed == Deed::TookBack);
+            }
         }
     }
 
