@@ -140,7 +140,7 @@ async fn run(
     problem: watch::Sender<Option<String>>,
 ) {
     loop {
-        let pause = match follower.connect().await {
+        let pause = match follower.connect_with(|| client.inbox().note_reached()).await {
             Ok(pause) => pause,
             Err(error) => {
                 problem.send_replace(Some(error.to_string()));

@@ -6,7 +6,7 @@
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub enum ConnectionState {
-    /// The first attempt has not finished.
+    /// The first attempt has not finished, or only DiMLS groups have reconnected so far.
     Connecting,
     /// The gateway and its cluster are reachable.
     Online,

@@ -64,6 +64,15 @@ impl Inbox<'_> {
         self.change_connection(|known| known.after_item(item.reach()));
     }
 
+    /// A DiMLS group has reached the gateway before the inbox tried again. Its messages are sent from now on, so
+    /// the client must not say that it is offline.
+    pub(crate) fn note_reached(&self) {
+        self.change_connection(|known| match known.state {
+            ConnectionState::Offline => Connection::default(),
+            _ => known,
+        });
+    }
+
     pub(crate) fn note_signed_out(&self) {
         self.change_connection(|_| Connection::new(ConnectionState::SignedOut));
     }

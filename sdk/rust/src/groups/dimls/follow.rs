@@ -314,6 +314,22 @@ impl<R: Records> Follower<R> {
         Ok(self.backoff.next_delay(&self.rng))
     }
 
+    /// Like [`connect`](Self::connect), and calls `on_live` once the subscription has caught up.
+    pub(crate) async fn connect_with(&mut self, on_live: impl FnOnce()) -> Result<Duration, FollowError> {
+        let mut link = self.shared.link.subscribe();
+        let watch = async {
+            if link.wait_for(|link| *link == Link::Live).await.is_ok() {
+                on_live();
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            ended = self.connect() => ended,
+            never = watch => never,
+        }
+    }
+
     /// Marks the waiting messages as failed, if `error` means that this device can never send them.
     pub(crate) fn fail_outbox(&self, error: &DimlsError) {
         if (error.is_other_device() || matches!(error, DimlsError::Removed))
