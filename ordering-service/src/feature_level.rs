@@ -42,6 +42,8 @@ pub(crate) const CELLS: u32 = 10;
 pub(crate) const PERMITTED_REMOVALS: u32 = 11;
 /// A winning branch does not invite the clients whose addition the directory has refuted, or that the report leaves without a stamp.
 pub(crate) const REFUTED_INVITATIONS: u32 = 11;
+/// A person's own commit after the end of a stay does not accept the invitation to that stay.
+pub(crate) const KEPT_INVITATIONS: u32 = 11;
 /// A reported proposal to leave does not end a stay that began after its epoch.
 pub(crate) const STALE_PROPOSALS: u32 = 11;
 

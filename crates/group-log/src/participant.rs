@@ -29,7 +29,8 @@ pub struct Participant {
 
 impl Participant {
     /// Returns the stay that starts when `author` adds a device of `person`, or `None` if a stay is ongoing.
-    /// Only the person's own action counts as consent.
+    /// Only the person's own action counts as consent, and not after an invitation that was never accepted: in
+    /// an opaque group the inviter can have a stay ended, and then make the invitee's client commit.
     pub fn enter(
         before: Option<&Participant>,
         person: &ClientId,
@@ -37,7 +38,8 @@ impl Participant {
         since_seq: u64,
         since_ms: u64,
     ) -> Option<Participant> {
-        let unanswered = (author.person() != *person).then(|| author.clone());
+        let inviter = (author.person() != *person).then(|| author.clone());
+        let unanswered = inviter.or_else(|| before?.unanswered.clone());
         let is_in = before.is_some_and(|before| before.departure.is_none());
         (!is_in).then_some(Participant { departure: None, since_seq, since_ms, unanswered })
     }
@@ -104,6 +106,11 @@ mod tests {
             Participant::enter(Some(&invited), &ann, &phone, 6, 60),
             None,
             "a new device answers nothing"
+        );
+        let dropped = invited.clone().depart(Departure::Removed);
+        assert_eq!(
+            Participant::enter(Some(&dropped), &ann, &ann, 7, 70).unwrap().unanswered,
+            Some(zed.clone())
         );
         let left = invited.accept(5).depart(Departure::Left).depart(Departure::Removed);
         assert_eq!((left.departure, &left.unanswered), (Some(Departure::Left), &None));

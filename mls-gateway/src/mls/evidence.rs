@@ -32,21 +32,20 @@ pub(crate) fn only_concerns(effect: &Effect) -> Option<u32> {
 pub(super) struct Proposed {
     /// Leaves that are to be removed.
     pub removals: BTreeSet<u32>,
-    /// Leaves that are to be added, or to replace their client's, and whether each came in a join request.
-    leaves: BTreeMap<(Option<ClientId>, Bytes), bool>,
+    /// Leaves that are to be added, and whether each came in a join request.
+    adds: BTreeMap<(Option<ClientId>, Bytes), bool>,
+    /// The signature keys that members have proposed for their own leaves.
+    pub updates: BTreeSet<(u32, Bytes)>,
 }
 
 impl Proposed {
     pub(super) fn add(&mut self, leaf: Leaf, is_requested: bool) {
-        *self.leaves.entry((leaf.client, leaf.key)).or_default() |= is_requested;
+        *self.adds.entry((leaf.client, leaf.key)).or_default() |= is_requested;
     }
 
+    /// `None` if nobody has proposed to add the leaf.
     fn is_requested(&self, leaf: &Leaf) -> Option<bool> {
-        self.leaves.get(&(leaf.client.clone(), leaf.key.clone())).copied()
-    }
-
-    fn has(&self, leaf: &Leaf) -> bool {
-        self.is_requested(leaf).is_some()
+        self.adds.get(&(leaf.client.clone(), leaf.key.clone())).copied()
     }
 }
 
@@ -67,7 +66,8 @@ pub(super) fn compare(
     };
     let stays = |index: &u32, old: &Leaf| {
         after.get(index).is_some_and(|new| {
-            let may_renew = Some(*index) == committer || (refers && proposed.has(new));
+            let may_renew = Some(*index) == committer
+                || (refers && proposed.updates.contains(&(*index, new.key.clone())));
             new == old || (new.client == old.client && may_renew)
         })
     };
@@ -93,7 +93,7 @@ pub(super) fn compare(
     let adds = added.into_iter().map(|(index, leaf)| {
         let mut new = new_leaf(leaf.clone(), Some(*index));
         new.is_requested = proposed.is_requested(leaf) == Some(true);
-        Proposal { by: by(!proposed.has(leaf)), act: Act::Add(new) }
+        Proposal { by: by(proposed.is_requested(leaf).is_none()), act: Act::Add(new) }
     });
     Some(Effect { origin, proposals: removals.chain(adds).collect() })
 }
@@ -116,10 +116,12 @@ mod tests {
     }
 
     /// What leaf 0 of `a1 b1 c1` adds by a commit that leads to this tree. Leaf 2 has asked to be removed, and leaf 1 for a new key.
+    /// Leaf 0 has proposed two keys in the name of `b`: as its own update, and in an Add.
     fn added(after: &[&'static str], removes: &[u32], references: usize) -> Option<Vec<Leaf>> {
         let outline = Outline { sender: Some(0), removes: removes.to_vec(), references };
         let mut proposed = Proposed { removals: [2].into(), ..Proposed::default() };
-        proposed.add(leaf("b2"), false);
+        proposed.updates.extend([(1, "b2".into()), (0, "b4".into())]);
+        proposed.add(leaf("b5"), false);
         let effect = compare(&tree(&["a1", "b1", "c1"]), tree(after), &outline, &proposed)?;
         let added = |of: Proposal| {
             if let Act::Add(new) = of.act { Some(Leaf::new(new.client, new.key)) } else { None }
@@ -151,7 +153,9 @@ mod tests {
         assert_eq!(added(&["a1", "", "c1"], &[], 1), None);
         assert_eq!(added(&["a1", "b1", ""], &[], 0), None, "it refers to no proposal");
         assert_eq!(added(&["a1", "c1", "b1"], &[], 0), None);
-        assert_eq!(added(&["a1", "b3", "c1"], &[], 1), None);
+        for key in ["b3", "b4", "b5"] {
+            assert_eq!(added(&["a1", key, "c1"], &[], 1), None, "{key}");
+        }
         assert_eq!(added(&["d1", "b1", "c1"], &[0], 0), None, "the committer stays who it is");
     }
 }

@@ -232,7 +232,15 @@ impl PublicState {
                     self.group.verify_commit(&message, |old, new| client_of(old) == client_of(new))?;
                 Ok(Checked::Commit(Box::new(Staged { commit, group_infos: None })))
             }
-            _ => self.group.verify_proposal(&message).map(Checked::Proposal),
+            _ => {
+                let verified = self.group.verify_proposal(&message)?;
+                if let (Proposal::Update(node), Some(index)) = (verified.proposal(), verified.sender().leaf())
+                    && leaf(&node).client != leaf_at(self.current(), index).client
+                {
+                    return Err(Invalid::OtherClient);
+                }
+                Ok(Checked::Proposal(verified))
+            }
         });
         checked.map_err(|error| CommitInvalid {
             lacks_proposal: error == Invalid::UnknownProposal,
@@ -262,7 +270,9 @@ impl PublicState {
             Proposal::Add(package) => {
                 self.proposed.add(leaf(&package.leaf_node), verified.sender() == Sender::NewMemberProposal)
             }
-            Proposal::Update(node) => self.proposed.add(leaf(&node), false),
+            Proposal::Update(node) => {
+                self.proposed.updates.extend(verified.sender().leaf().map(|index| (index, leaf(&node).key)))
+            }
             Proposal::Remove(index) => _ = self.proposed.removals.insert(index),
             _ => {}
         }

@@ -20,7 +20,10 @@ use super::{
     roster::LAST_CLIENT,
     rows::{RecordRow, decode_number},
 };
-use crate::{feature_level::MEMBERSHIP, storage::error::StorageError};
+use crate::{
+    feature_level::{KEPT_INVITATIONS, MEMBERSHIP},
+    storage::error::StorageError,
+};
 
 pub(super) fn stored(
     batch: &Batch<'_>,
@@ -81,7 +84,10 @@ pub(super) fn enter(
     // A member from before participants were kept has come in at an unknown time.
     let (seq, at_ms) =
         if before.is_none() && !is_new && client == author { (0, 0) } else { (seq, origin.at_ms) };
-    if let Some(entered) = Participant::enter(before.as_ref(), &person, author, seq, at_ms) {
+    if let Some(mut entered) = Participant::enter(before.as_ref(), &person, author, seq, at_ms) {
+        if author.person() == person && batch.rules()? < KEPT_INVITATIONS {
+            entered.unanswered = None;
+        }
         put(batch, group, person.as_bytes(), &entered, origin);
     }
     Ok(())

@@ -46,6 +46,9 @@ struct ArchivedGroup {
     /// In the order of the log.
     #[prost(message, repeated, tag = 5)]
     messages: Vec<ArchivedMessage>,
+    /// A limit had deleted older messages.
+    #[prost(bool, tag = 6)]
+    is_trimmed: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -121,6 +124,7 @@ impl App {
                     name: conversation.name.clone(),
                     peer: summary.peer.map(|(peer, _)| peer),
                     messages,
+                    is_trimmed: summary.is_trimmed,
                 });
             }
         }
@@ -194,6 +198,9 @@ impl App {
             .as_deref()
             .filter(|peer| !is_held && direct::peer(id.as_bytes(), me, &[], &[], Some(peer)).is_some());
         conversations::set_archived(db, &id, kind.tag(), group.name.as_deref(), peer)?;
+        if group.is_trimmed {
+            conversations::set_trimmed(db, &id)?;
+        }
         let (first, mut count, mut last_position) =
             (rows::numbers(db, &id)?.0.min(0) - group.messages.len() as i64, 0, i64::MIN);
         for (number, archived) in (first..).zip(group.messages) {

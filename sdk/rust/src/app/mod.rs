@@ -157,10 +157,7 @@ impl App {
     /// Wraps a client. `remote` reaches the same gateway, for DiMLS groups. Nothing runs in the background before [`start`](App::start).
     pub fn new(client: Client, remote: Remote, settings: Settings) -> Result<App, Error> {
         let stopped = CancellationToken::new();
-        // On a full disk the setting of the last start stays.
-        _ = client.with_store(|store| {
-            store::bounds::set_asks(store.db(), settings.invitations != Invitations::Accept)
-        });
+        client.account().set_asks(settings.invitations != Invitations::Accept);
         Ok(App(Arc::new(Inner {
             dgroups: Dgroups::idle(&client, remote)?,
             client,

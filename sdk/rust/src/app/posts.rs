@@ -54,7 +54,7 @@ impl Group {
         let part = compose(&text, files)
             .ok_or_else(|| Error::malformed("a post is empty; give it text or an attachment"))?;
         let replied = reply_to.as_deref().map(|id| self.replied_version(id)).transpose()?;
-        let topic = thread.as_deref().map(thread_id).transpose()?.unwrap_or_default();
+        let topic = thread.as_deref().map(|id| self.topic(id)).transpose()?.unwrap_or_default();
         if expires_in.is_some() && self.app.connection() != super::ConnectionState::Offline {
             client.timelines().check_clock().await?;
         }
@@ -233,10 +233,21 @@ impl Group {
         self.read(|timeline| {
             let reader = &timeline.reader;
             let Some(message) = reader.item(&id)? else { return Ok(Reference::to(id)) };
+            check_has_id(&message)?;
             let edits = reader.edits(&message)?;
             Ok(reader
                 .rows
                 .reference_to(last_edit(edits.iter().filter(|edit| !edit.is_unsent())).unwrap_or(&message))?)
+        })
+    }
+
+    /// The topic of a thread: the id of its first message, which may have had a temporary one before.
+    fn topic(&self, thread: &str) -> Result<Vec<u8>, Error> {
+        let topic = thread_id(thread)?;
+        let Ok(id) = topic[..].try_into().map(MessageId) else { return Ok(topic) };
+        self.read(|timeline| match timeline.reader.item(&id)?.filter(|_| timeline.reader.is_local(&id)) {
+            Some(first) => check_has_id(&first).map(|()| first.header.id.0.into()),
+            None => Ok(topic),
         })
     }
 
@@ -315,12 +326,7 @@ impl Group {
         part: Part,
         refer: impl FnOnce(&mut Content, MessageId),
     ) -> Result<(), Error> {
-        if message.header.kind == Kind::Plain && message.is_unsent() {
-            return Err(Error::new(
-                ErrorReason::UnknownMessage,
-                "a plain message gets its id when it is sent; wait for that, or use `post`",
-            ));
-        }
+        check_has_id(message)?;
         // Older clients look for the target only in the same group. But one person may have left that part of a direct conversation.
         let (own, newest) = (self.app.handle(message.group.clone()), self.recipient()?);
         let group = if own.is_complete_pair()? { own } else { newest };
@@ -348,6 +354,20 @@ impl Group {
         self.backend().queue(&self.app, encoded, Special::of(true, is_quiet))?;
         Ok(header.id)
     }
+}
+
+/// Fails if an item has an id that means nothing to other members.
+fn check_has_id(item: &Message) -> Result<(), Error> {
+    if item.change.is_some() {
+        return Err(unknown_message());
+    }
+    if item.header.kind == Kind::Plain && item.is_unsent() {
+        return Err(Error::new(
+            ErrorReason::UnknownMessage,
+            "a plain message gets its id when it is sent; wait for that, or use `post`",
+        ));
+    }
+    Ok(())
 }
 
 fn expiration(now_ms: u64, lifetime: Duration) -> Result<Expiration, Error> {

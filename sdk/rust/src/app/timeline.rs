@@ -117,11 +117,9 @@ impl<'a> Timeline<'a> {
             .as_ref()
             .and_then(|_| content.as_ref().and_then(Reference::of).or(message.header.reply_to));
         let reply_to = reply_to.map(|named| rows.resolve(named)).transpose()?;
-        let replied = reply_to
-            .map(|id| reader.item(&id))
-            .transpose()?
-            .flatten()
-            .filter(|replied| replied.change.is_none());
+        let replied =
+            reply_to.filter(|id| !reader.is_local(id)).map(|id| reader.item(&id)).transpose()?.flatten();
+        let replied = replied.filter(|replied| replied.change.is_none());
         let shown =
             current.as_ref().filter(|_| message.change.is_none()).map(Message::shown).unwrap_or_default();
         let (text, Shown { files, inline, .. }) = (shown.text(), shown);

@@ -281,6 +281,39 @@ async fn unanswered_invitations_share_one_limit_that_spares_earlier_history_and_
 }
 
 #[tokio::test]
+async fn an_invitation_is_indexed_only_once_it_is_accepted_and_terms_stay_in_proportion() {
+    let log = Log::new(&ann(), 1);
+    log.with_db(|db| {
+        bounds::set_asks(db, true)?;
+        Ok(db.execute("UPDATE conversations SET is_invitation = 1", [])?)
+    });
+    log.post(&format!("hello {}", "\u{fdfa}".repeat(1000)));
+    let indexed = || {
+        log.found("hello");
+        let sum = "SELECT coalesce(sum(length(CAST(terms AS BLOB))), 0) FROM search";
+        log.with_db(|db| Ok(db.query_row(sum, [], |row| row.get::<_, i64>(0))?))
+    };
+    assert_eq!(indexed(), 0);
+    log.with_db(|db| bounds::set_asks(db, false));
+    assert!((1..10_000).contains(&indexed()));
+    assert_eq!(log.found("hello").len(), 1);
+}
+
+#[tokio::test]
+async fn an_expiry_is_too_far_by_the_time_at_which_the_log_accepted_the_message() {
+    let (log, day_ms) = (Log::new(&ann(), 1), 86_400_000);
+    for (number, text, age_ms) in [(1, "too far", 10 * day_ms), (2, "in time", 0)] {
+        let expires = Some(Expiration::At(((timeline::now_ms() + 365 * day_ms) / 1000) as u32));
+        let body = Content { expires, ..log.content("bob", Part::text(Part::RENDER, text)) }.encode();
+        let row = NewRow::at(Header::of(&log.0.id, b"bob", &body), number, b"bob", &body);
+        log.with_db(|db| {
+            timeline::insert(db, &log.0.id, &NewRow { accepted_ms: Some(timeline::now_ms() - age_ms), ..row })
+        });
+    }
+    assert_eq!(log.page(Anchor::Newest, 9), "in time");
+}
+
+#[tokio::test]
 async fn neither_edits_nor_imports_change_what_an_unanswered_invitation_may_take() {
     let (app, large) = (ann(), "x".repeat(1_000_000));
     let [edited, imported] = [1, 2].map(|id| Log::new(&app, id));

@@ -9,8 +9,9 @@ use group_log::person::person_of;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    effects,
+    conversations, effects,
     rows::{self, Rows},
+    search,
     timeline::{clamp, count_erasure},
 };
 use crate::{
@@ -215,8 +216,9 @@ fn delete(
         }
     }
     if deleted > 0 {
-        let trimmed = "UPDATE conversations SET is_trimmed = 1 WHERE group_id = ?1 AND ?2";
-        db.prepare_cached(trimmed)?.execute(params![group.key(), class == Class::Item])?;
+        if class == Class::Item {
+            conversations::set_trimmed(db, group)?;
+        }
         count_erasure(db)?;
     }
     Ok(deleted)
@@ -224,6 +226,9 @@ fn delete(
 
 /// Sets whether invitations wait for the user's answer. Only then are their messages limited: other apps may never confirm a group.
 pub(crate) fn set_asks(db: &Connection, asks: bool) -> Result<(), StoreError> {
+    if !asks && db.prepare("SELECT 1 FROM identity WHERE asks")?.exists([])? {
+        conversations::invitations(db)?.iter().try_for_each(|group| search::admit(db, group))?;
+    }
     db.execute("UPDATE identity SET asks = ?1 WHERE asks != ?1", [asks])?;
     Ok(())
 }

@@ -3,7 +3,7 @@
 
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{GroupRecord, bounds, rows, timeline, unread};
+use super::{GroupRecord, bounds, rows, search, timeline, unread};
 use crate::model::{AnyGroupId, StoreError, timeline::direct::Pair};
 
 /// A group's row.
@@ -83,6 +83,12 @@ pub(crate) fn parts(db: &Connection, group: &AnyGroupId) -> Result<Vec<AnyGroupI
     peer.map_or_else(|| Ok(vec![group.clone()]), |(peer, _)| with_peer(db, &peer))
 }
 
+pub(crate) fn set_trimmed(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
+    db.prepare_cached("UPDATE conversations SET is_trimmed = 1 WHERE group_id = ?1")?
+        .execute([group.key()])?;
+    Ok(())
+}
+
 pub(crate) fn set_archived(
     db: &Connection,
     group: &AnyGroupId,
@@ -127,14 +133,14 @@ pub(super) fn note_record(
     )?;
     let (name, version) =
         record.name.as_ref().map(|name| (&name.text, timeline::clamp(name.version))).unzip();
-    upsert.execute(params![
+    let changed = upsert.execute(params![
         group.key(),
         timeline::now_ms(),
         record.unconfirmed,
         name,
         version.unwrap_or_default()
     ])?;
-    Ok(())
+    if changed > 0 && !record.unconfirmed { search::admit(db, group) } else { Ok(()) }
 }
 
 /// This device has been invited. What it has of the group until now is history, which the answer to the invitation does not touch. What has
@@ -148,6 +154,11 @@ pub(crate) fn begin_stay(db: &Connection, group: &AnyGroupId) -> Result<(), Stor
         params![group.key(), rows::numbers(db, group)?.1.max(0), timeline::clamp(bounds::bytes(db, group)?)],
     )?;
     Ok(())
+}
+
+/// The groups whose invitations the user has not accepted.
+pub(super) fn invitations(db: &Connection) -> Result<Vec<AnyGroupId>, StoreError> {
+    groups(db, "is_invitation", [])
 }
 
 /// The groups in which this device has read more than it has shared.

@@ -26,6 +26,8 @@ pub(crate) struct StreamMessage<'a> {
     pub(crate) epoch: u64,
     pub(crate) body: &'a [u8],
     pub(crate) flags: Flags,
+    /// Of an own message: the number that it had in the outbox.
+    pub(crate) item: Option<u64>,
 }
 
 pub(crate) fn add_to_timeline(
@@ -41,6 +43,7 @@ pub(crate) fn add_to_timeline(
         message_id: Some(id),
         place: Place::Canonical { seq: message.number },
         stream_seq: Some(timeline::clamp(message.seq)),
+        item: message.item.map(timeline::clamp),
         ..NewRow::at(
             timeline::header(&group, sender, message.body, message.flags, id),
             number,
@@ -124,7 +127,7 @@ pub(super) fn copy_messages_to_timeline(db: &Connection) -> Result<(), StoreErro
         add_to_timeline(
             db,
             &DgroupId(row.get(0)?),
-            &StreamMessage { number, sender: &sender, seq, epoch, body: &body, flags },
+            &StreamMessage { number, sender: &sender, seq, epoch, body: &body, flags, item: None },
         )?;
     }
     db.execute("UPDATE messages SET is_unread = 0, stored_ms = 0 WHERE is_unread", [])?;

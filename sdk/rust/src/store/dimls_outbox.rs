@@ -52,7 +52,15 @@ pub(crate) fn apply(db: &Connection, dgroup: &DgroupId, change: &OutboxChange) -
             add_to_timeline(
                 db,
                 dgroup,
-                &StreamMessage { number: 0, sender, seq: *seq, epoch: item.epoch, body: &item.body, flags },
+                &StreamMessage {
+                    number: 0,
+                    sender,
+                    seq: *seq,
+                    epoch: item.epoch,
+                    body: &item.body,
+                    flags,
+                    item: Some(item.id),
+                },
             )
         }
         OutboxChange::Discarded(message) => {

@@ -7,7 +7,7 @@
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    dimls,
+    dimls, outbox,
     rows::{self, Rows},
     timeline::count_erasure,
 };
@@ -140,6 +140,9 @@ pub(super) fn erase_with_related(rows: &Rows<'_>, message: &Message, why: Erased
     // The placeholder of a deleted message expires, too.
     if message.end().is_none_or(|end| (end, why) == (Erased::Deleted, Erased::Expired)) {
         erase(rows.db, message, why)?;
+        if why == Erased::Deleted && message.header.kind.is_item() {
+            outbox::discard_moot_edits(rows)?;
+        }
     }
     related(rows, message)?.iter().try_for_each(|related| erase(rows.db, related, why))
 }

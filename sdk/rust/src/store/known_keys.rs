@@ -164,12 +164,18 @@ pub(super) fn forget_group(db: &Connection, group: &GroupId) -> Result<(), Store
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{DEFAULT_CIPHERSUITE, Identity, Store};
+    use crate::store::Store;
 
     #[test]
     fn a_key_that_the_user_has_rejected_is_still_new_in_a_verified_group() {
-        let mut store = Store::in_memory().unwrap();
-        Identity::create(&mut store, group_log::ClientId::new("ann").unwrap(), DEFAULT_CIPHERSUITE).unwrap();
+        let store = Store::in_memory().unwrap();
+        store
+            .db()
+            .execute(
+                "INSERT INTO identity (one, client_id, ciphersuite, signature_key) VALUES (1, x'61', 1, x'')",
+                [],
+            )
+            .unwrap();
         let (db, group) = (store.db(), |id| GroupId::new(vec![id]).unwrap());
         let mark = |key: &[u8], is_verified| {
             set(db, &Mark { member: b"bob".into(), signature_key: key.into(), is_verified, marked_ms: 1 })

@@ -44,7 +44,7 @@ pub(crate) struct NewMessage {
     pub(crate) flags: Flags,
     /// For an own message that may have to be sent again: the entry that it was first encrypted as.
     pub(crate) first_entry: Option<EntryId>,
-    /// Only if the entry that dates it was applied earlier.
+    /// When the log accepted it, if that is known already.
     pub(crate) accepted_ms: Option<u64>,
 }
 

@@ -5,11 +5,14 @@ use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::{Store, timeline, uint::signed};
+use super::{Store, rows::Rows, timeline, uint::signed};
 use crate::{
     content::Body,
     limits::{MAX_ACTION_BYTES, MAX_FAILED_MESSAGES},
-    model::{AnyGroupId, StoreError, hexed, timeline::Unsent},
+    model::{
+        AnyGroupId, StoreError, hexed,
+        timeline::{Erased, Unsent},
+    },
 };
 
 /// An outgoing item that is not in the log yet.
@@ -295,6 +298,30 @@ pub(crate) fn fail(
          (SELECT id FROM outbox WHERE group_id = ?1 AND failure IS NOT NULL ORDER BY id DESC LIMIT -1 OFFSET ?2)",
         params![group.key(), MAX_FAILED_MESSAGES],
     )?;
+    discard_if_moot(&Rows::of(db, group)?, group, &item)
+}
+
+/// Deletes the failed edits of a conversation's deleted messages.
+pub(super) fn discard_moot_edits(rows: &Rows<'_>) -> Result<(), StoreError> {
+    let mut query =
+        rows.db.prepare_cached("SELECT 1 FROM outbox WHERE group_id = ?1 AND failure IS NOT NULL")?;
+    for group in &rows.groups {
+        if query.exists([group.key()])? {
+            let mut all = read_with_failed(rows.db, group)?.into_iter();
+            all.try_for_each(|(item, failure)| {
+                failure.map_or(Ok(()), |_| discard_if_moot(rows, group, &item))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn discard_if_moot(rows: &Rows<'_>, group: &AnyGroupId, failed: &OutboxItem) -> Result<(), StoreError> {
+    let edit = failed.decoded().filter(|content| content.part.body != Body::Null);
+    let target = edit.and_then(|edit| edit.replaces).map(|id| rows.find(&id)).transpose()?.flatten();
+    if target.is_some_and(|target| target.erased == Some(Erased::Deleted) && !target.is_void) {
+        discard(rows.db, group, failed.id)?;
+    }
     Ok(())
 }
 

@@ -143,6 +143,11 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Whether an id is one that only this device gives to an item.
+    pub(crate) fn is_local(&self, id: &MessageId) -> bool {
+        self.rows.groups.iter().any(|group| LocalId::decode(id, group).is_some())
+    }
+
     /// The item that has this id, or that the message with this id is about. It may have expired.
     pub(crate) fn item(&self, id: &MessageId) -> Result<Option<Message>, StoreError> {
         let mut id = *id;

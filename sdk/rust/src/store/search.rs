@@ -25,6 +25,28 @@ const TIE_BITS: u32 = 20;
 /// A batch ends after so many bytes of terms.
 const BATCH_BYTES: usize = 256 * 1024;
 
+/// Decomposing makes Korean three times as long, and a few symbols eleven times.
+const MAX_EXPANSION: usize = 3;
+/// The column `search_id` of a message that has come with an unanswered invitation. A stranger must not fill the index.
+const WAITING: i64 = -1;
+
+fn has_to_wait(db: &Connection, message: &Message) -> Result<bool, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT 1 FROM conversations, identity WHERE group_id = ?1 AND is_invitation AND asks AND stay_seq < ?2",
+    )?;
+    Ok(query.exists(params![message.group.key(), message.order.1])?)
+}
+
+/// Lets the messages of an invitation into the index, because it is accepted.
+pub(super) fn admit(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
+    let mut update = db.prepare_cached(
+        "UPDATE messages SET search_id = NULL
+         WHERE group_id = ?1 AND seq > (SELECT stay_seq FROM conversations WHERE group_id = ?1) AND search_id = ?2",
+    )?;
+    update.execute(params![group.key(), WAITING])?;
+    Ok(())
+}
+
 /// The term by which a search is limited to a group.
 fn room(group: &AnyGroupId) -> String {
     format!("{:x}", unread::key_of(group, None))
@@ -43,8 +65,14 @@ pub(crate) fn index_batch(db: &Connection) -> Result<(), StoreError> {
         let rows = Rows::of(db, &message.group)?;
         // An edit is found at the time of the message that it edits.
         let target = message.header.target_id().map(|id| rows.find(&id)).transpose()?.flatten();
+        if has_to_wait(db, &message)? && target.as_ref().map_or(Ok(true), |target| has_to_wait(db, target))? {
+            effects::update(db, &message, "search_id = ?3", WAITING)?;
+            continue;
+        }
         let time_ms = target.map_or(message.time_ms, |target| target.time_ms);
-        let terms = words::terms(&searchable(&rows.with_body(message.clone())?));
+        let text = searchable(&rows.with_body(message.clone())?);
+        let mut terms = words::terms(&text);
+        terms.truncate(terms.floor_char_boundary(MAX_EXPANSION * text.len().max(64)));
         bytes += terms.len().max(message.size / 16);
         batch.push((clamp(time_ms).clamp(1, (i64::MAX >> TIE_BITS) - 1) << TIE_BITS, message, terms));
         if bytes > BATCH_BYTES {

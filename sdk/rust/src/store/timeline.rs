@@ -94,9 +94,10 @@ pub(super) fn expiry(expires: Expiration) -> i64 {
 }
 
 /// MIMI content asks a receiver to discard a message that expires in more than a year. The margin is for wrong clocks.
-fn expires_too_late(header: &Header) -> bool {
+fn expires_too_late(new: &NewRow<'_>) -> bool {
+    let sent_ms = new.accepted_ms.unwrap_or_else(now_ms);
     let most = (MAX_EXPIRY + 2 * MAX_CLOCK_OFFSET).as_millis() as i64;
-    header.expires.map(expiry).is_some_and(|ms| if ms < 0 { -ms > most } else { ms - now_ms() > most })
+    new.header.expires.map(expiry).is_some_and(|ms| if ms < 0 { -ms > most } else { ms - sent_ms > most })
 }
 
 /// Stores a message, and applies the actions that concern it or that it is. Returns false if a message with its id was there already.
@@ -152,7 +153,7 @@ pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> R
                 && imported.or(known.as_ref()).is_none()
                 && bounds::is_edit_over_limit(db, group, new.body.len())?;
             let (header, known) = (
-                if is_over_limit || expires_too_late(&new.header) { &ignored } else { &new.header },
+                if is_over_limit || expires_too_late(new) { &ignored } else { &new.header },
                 imported.or(known.as_ref()),
             );
             let erased =

@@ -1,11 +1,15 @@
-//! An invalid public key that a gateway could not see harms only its owner.
+//! A dishonest creator on plain OpenMLS. An invalid public key that a gateway could not see harms only its owner, and a proposal gives no consent.
 
 use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{CreateGroupRequest, SubmitRequest, submit_response::Outcome},
     log::v1::{GroupKind, WelcomeRecipient},
 };
-use mls_client::{Client, DEFAULT_CIPHERSUITE, GroupId, GrpcTransport, Transport};
+use mls_client::{
+    Client, DEFAULT_CIPHERSUITE, GroupId, GrpcTransport, Security, Transport,
+    app::{App, Invitations, Settings},
+    dimls::remote::Remote,
+};
 use openmls::prelude::{
     BasicCredential, CredentialWithKey, KeyPackage, MIXED_CIPHERTEXT_WIRE_FORMAT_POLICY, MlsGroup,
     MlsMessageBodyIn, MlsMessageIn, MlsMessageOut, OpenMlsProvider, ProtocolVersion, tls_codec::Deserialize,
@@ -83,6 +87,32 @@ impl Creator {
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_device_commits_no_proposed_add_until_its_user_has_accepted_the_invitation() {
+    let service = Service::start().await;
+    let (ann, bob) = (service.client("ann").await, service.client("bob").await);
+    let mut settings = Settings::default();
+    settings.invitations = Invitations::Ask;
+    let remote = Remote::new("http://127.0.0.1:1", ann.id(), &Security::default()).unwrap();
+    let _app = App::new(ann.clone(), remote, settings).unwrap();
+    for (is_accepted, members) in [(false, 2), (true, 3)] {
+        let group = GroupId::new(format!("accepted: {is_accepted}")).unwrap();
+        let mut mal = Creator::new(&service, &group).await;
+        let (anns, bobs) = (mal.claim(&ann).await, mal.claim(&bob).await);
+        mal.add(&[anns]).await;
+        join(&ann, &group).await;
+        let (proposal, _) = mal.group.propose_add_member(&mal.provider, &mal.signer, &bobs).unwrap();
+        mal.submit(SubmitRequest { message: encode(proposal), ..SubmitRequest::default() }).await;
+        ann.sync(&group).await.unwrap();
+        if is_accepted {
+            ann.confirm_group(&group).unwrap();
+        }
+        ann.update(&group).await.unwrap();
+        assert_eq!(ann.group(&group).unwrap().members.len(), members);
+    }
+    service.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -419,3 +419,79 @@ fn a_device_that_was_offline_while_it_was_removed_twice_learns_that_it_is_out() 
         }
     });
 }
+
+#[test]
+fn a_reply_names_a_plain_message_only_by_the_id_that_all_members_know() {
+    simulate(async |service| {
+        let (ann, bob) = (
+            idle(service, "ann", Invitations::Accept).await,
+            idle(service, "bob", Invitations::Accept).await,
+        );
+        for kind in KINDS {
+            let (anns, bobs) = pair(&ann, &bob, kind).await;
+            anns.queue("a plan".into(), false).unwrap();
+            let temporary = Some(items(&anns).pop().unwrap().id);
+            let reply = Post { reply_to: temporary.clone(), ..Post::from("this") };
+            let in_thread = Post { thread: temporary, ..Post::from("that") };
+            for post in [&reply, &in_thread] {
+                assert_eq!(anns.post(post.clone()).await.unwrap_err().reason, ErrorReason::UnknownMessage);
+            }
+            anns.flush().await.unwrap();
+            let reply = anns.post(reply).await.unwrap();
+            anns.post(in_thread).await.unwrap();
+            for group in [&anns, &bobs, &anns] {
+                group.flush().await.unwrap();
+                group.sync().await.unwrap();
+            }
+            assert_eq!(bobs.item(&reply).unwrap().unwrap().quote.unwrap().text, "a plan");
+            assert_eq!(items(&bobs)[0].thread_replies, 1);
+        }
+    });
+}
+
+#[test]
+fn members_who_rename_and_write_at_once_have_the_same_items() {
+    simulate(async |service| {
+        let (ann, bob) = (
+            idle(service, "ann", Invitations::Accept).await,
+            idle(service, "bob", Invitations::Accept).await,
+        );
+        for kind in KINDS {
+            let (anns, bobs) = pair(&ann, &bob, kind).await;
+            let (renamed, _) = tokio::join!(anns.rename("one"), say(&bobs, "hello"));
+            renamed.unwrap();
+            tokio::try_join!(bobs.rename("two"), anns.rename("three")).unwrap();
+            for group in [&anns, &bobs, &anns] {
+                group.flush().await.unwrap();
+                group.sync().await.unwrap();
+            }
+            let mut query = TimelineQuery::default();
+            query.with_changes = true;
+            let [hers, his] = [&anns, &bobs].map(|group| {
+                Vec::from_iter(
+                    group.load(&query).unwrap().items.into_iter().map(|item| (item.text, item.change)),
+                )
+            });
+            assert_eq!(hers, his);
+        }
+    });
+}
+
+#[test]
+fn a_failed_edit_goes_with_its_deleted_message() {
+    simulate(async |service| {
+        let (ann, bob) = (
+            idle(service, "ann", Invitations::Accept).await,
+            idle(service, "bob", Invitations::Accept).await,
+        );
+        let (anns, bobs) = pair(&ann, &bob, GroupKind::Mls).await;
+        anns.set_role("ann", Role::Admin).await.unwrap();
+        let id = say(&bobs, "the code is 1111").await;
+        bobs.edit(&id, "the code is 4711").await.unwrap();
+        ann.sync().await.unwrap();
+        anns.delete_message(&id).await.unwrap();
+        anns.remove(&["bob"]).await.unwrap();
+        bob.sync().await.unwrap();
+        assert_eq!((texts(&bobs), failure(&bobs, &id)), (vec!["(deleted)".into()], None));
+    });
+}

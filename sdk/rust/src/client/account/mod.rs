@@ -10,13 +10,20 @@ mod read_positions;
 mod shared_names;
 mod wakeups;
 
-use std::{ops::Deref, sync::Mutex};
+use std::{
+    ops::Deref,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use tokio::sync::{Notify, watch};
 
 pub use self::devices::Device;
 use self::marks::SealingKey;
 use super::Context;
+use crate::store::bounds;
 
 /// Reads and changes the account of a client's person.
 pub(crate) struct Account<'a> {
@@ -38,11 +45,23 @@ pub(super) struct AccountState {
     has_read: Notify,
     /// Two exchanges of one device would write the same records.
     exchanging: tokio::sync::Mutex<()>,
+    /// The app asks its user about invitations.
+    asks: AtomicBool,
 }
 
 impl<'a> Account<'a> {
     pub(super) fn new(context: Context<'a>, state: &'a AccountState) -> Self {
         Account { context, state }
+    }
+
+    pub(crate) fn set_asks(&self, asks: bool) {
+        self.state.asks.store(asks, Ordering::Relaxed);
+        // On a full disk, the limit of invitations stays as it was at the last start.
+        _ = self.with_store(|store| bounds::set_asks(store.db(), asks));
+    }
+
+    pub(super) fn asks(&self) -> bool {
+        self.state.asks.load(Ordering::Relaxed)
     }
 }
 

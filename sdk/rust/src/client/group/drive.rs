@@ -239,6 +239,7 @@ impl GroupDriver<'_> {
             late,
             revoked: match work {
                 _ if !asks => RevokedMembers::Absent,
+                _ if work.is_unanswered(&self.committer(run)) => self.revoked_members(),
                 Work::Branching(work) if run.goal == Goal::Everything && work.has_lost_additions() => {
                     RevokedMembers::Present
                 }
@@ -269,6 +270,7 @@ impl GroupDriver<'_> {
             crypto: self.crypto(),
             now_ms: self.now_ms(),
             is_current: run.log == Log::Fresh,
+            asks: self.account().asks(),
         }
     }
 

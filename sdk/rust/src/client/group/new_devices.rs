@@ -60,7 +60,8 @@ impl GroupDriver<'_> {
             return Ok(Vec::new());
         }
         self.with(|work| {
-            let lost = match work {
+            let lost = match &*work {
+                _ if work.is_unanswered(&self.committer(run)) => &[],
                 Work::Branching(work) if work.has_lost_additions() => &work.fork.lost_additions[..],
                 _ => &[],
             };

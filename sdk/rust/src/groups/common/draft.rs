@@ -1,6 +1,6 @@
 //! From intents to a commit: each is checked against the state that this client acts in, and the commit is built in the same transaction.
 
-use group_log::{person::person_of, roles::Right};
+use group_log::{StateId, person::person_of, roles::Right};
 use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
 
@@ -31,6 +31,8 @@ pub(crate) struct Committer<'a> {
     pub(crate) now_ms: u64,
     /// The log was just read to its end.
     pub(crate) is_current: bool,
+    /// The app asks its user about invitations.
+    pub(crate) asks: bool,
 }
 
 fn draft_of<'a>(rows: impl IntoIterator<Item = &'a StoredIntent>) -> Draft {
@@ -80,6 +82,17 @@ fn check(mls: &MlsGroup, record: &GroupRecord, draft: &Draft, me: &Identity) -> 
 }
 
 impl Work<'_> {
+    /// Whether the group is an invitation that the user has not accepted. The client then adds nobody by itself: a committer counts as
+    /// the inviter, and one's own device as consent.
+    pub(crate) fn is_unanswered(&self, by: &Committer<'_>) -> bool {
+        by.asks && self.record.unconfirmed
+    }
+
+    fn build_for(&mut self, draft: &Draft, by: &Committer<'_>) -> Result<Option<StateId>, Error> {
+        let draft = Draft { skips_proposed_adds: self.is_unanswered(by), ..draft.clone() };
+        self.build_commit(&draft, by.me, by.now_ms)
+    }
+
     /// Builds one commit for the queued intents with these keys, or ends those that are forbidden or done.
     pub(crate) fn commit_intents(&mut self, keys: &[Key], by: &Committer<'_>) -> Result<Built, Error> {
         let rows: Vec<_> = self.intents.queued(keys).cloned().collect();
@@ -98,7 +111,7 @@ impl Work<'_> {
             // The own leaf has to list the extension before a commit can require it.
             return self.commit_draft(&Draft::of_proposals(true), by);
         }
-        if changes && let Some(state) = self.build_commit(&draft, by.me, by.now_ms)? {
+        if changes && let Some(state) = self.build_for(&draft, by)? {
             self.intents.set_state(keys, State::InCommit(state.0));
             return Ok(Built::Commit { is_again: rows.iter().any(|row| row.attempts > 0 && !row.is_repeat) });
         }
@@ -138,14 +151,14 @@ impl Work<'_> {
         if let Some(roles) = self.look(roles::of)? {
             roles.check(by.me.client_id().as_bytes(), Right::SetPolicy).map_err(roles::refusal)?;
         }
-        self.rename(name, by.now_ms, by.me.client_id());
+        self.rename(name, by.now_ms);
         self.intents.complete(&[key], &Committed::NothingToDo, None);
         Ok(Built::Settled)
     }
 
     /// Builds a commit that no intent waits for.
     pub(crate) fn commit_draft(&mut self, draft: &Draft, by: &Committer<'_>) -> Result<Built, Error> {
-        Ok(match self.build_commit(draft, by.me, by.now_ms)? {
+        Ok(match self.build_for(draft, by)? {
             Some(_) => Built::Commit { is_again: false },
             None => Built::Settled,
         })

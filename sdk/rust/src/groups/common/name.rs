@@ -33,7 +33,7 @@ pub(crate) fn may_name(roles: Option<&Roles>, member: &[u8]) -> bool {
 }
 
 impl SharedName {
-    fn of(item: &OutboxItem) -> Option<Self> {
+    pub(crate) fn of(item: &OutboxItem) -> Option<Self> {
         item.is_name().then(|| SharedName::decode(&item.body))?
     }
 }
@@ -51,13 +51,10 @@ impl Base {
     }
 
     /// Gives the group another name, and puts that into the outbox.
-    pub(crate) fn rename(&mut self, text: &str, now_ms: u64, me: &ClientId) {
+    pub(crate) fn rename(&mut self, text: &str, now_ms: u64) {
         let next = self.shown_name().map_or(0, |held| held.version.saturating_add(1));
         let name = SharedName { version: next.max(now_ms.min(LAST_TIME)), text: text.into() };
         self.queue_name(&name);
-        if !self.record.may_branch() {
-            self.set_name(name, me.as_bytes());
-        }
     }
 
     /// A newcomer is sent the name again. If its version, which is a time, is from before the client joined, it is no item of the timeline.

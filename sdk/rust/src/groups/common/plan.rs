@@ -35,6 +35,8 @@ pub(crate) struct Draft {
     /// Leaves that the service says must go, whatever the roles say. The commit removes them.
     pub(crate) due: BTreeSet<LeafNodeIndex>,
     pub(crate) removes_former_leaves: bool,
+    /// The Adds that other members have proposed are left out.
+    pub(crate) skips_proposed_adds: bool,
 }
 
 impl Draft {
@@ -76,7 +78,7 @@ impl Plan {
         draft: &Draft,
         me: &Identity,
     ) -> Result<Option<Plan>, Error> {
-        let Draft { intent, role_changes, due, removes_former_leaves } = draft;
+        let Draft { intent, role_changes, due, removes_former_leaves, .. } = draft;
         intent.check(record.leaving, me.client_id())?;
         let own = me.client_id().as_bytes();
         let wanted = (!role_changes.is_empty()).then(|| roles::changed(roles::of(mls), role_changes, own));
@@ -99,7 +101,7 @@ impl Plan {
             removed.extend(unproposed.take(MAX_INTENT_MEMBERS));
         }
         let proposals = (intent.proposals || !due.is_disjoint(&proposed))
-            && mls.pending_proposals().any(|queued| is_for_us(mls, queued));
+            && mls.pending_proposals().any(|queued| is_for_us(mls, queued, draft));
         if rest.is_done() && removed.is_empty() && !proposals {
             return Ok(None);
         }
@@ -210,9 +212,10 @@ impl Plan {
 
 /// Proposals of members are committed; those of outsiders and those with an invalid key are not, and nobody can commit its own
 /// removal.
-fn is_for_us(mls: &MlsGroup, queued: &QueuedProposal) -> bool {
+fn is_for_us(mls: &MlsGroup, queued: &QueuedProposal, draft: &Draft) -> bool {
     let own = mls.own_leaf_index();
     matches!(queued.sender(), Sender::Member(_))
+        && !(draft.skips_proposed_adds && matches!(queued.proposal(), Proposal::Add(_)))
         && has_valid_keys(mls.ciphersuite(), queued.proposal())
         && !matches!(queued.proposal(), Proposal::Remove(remove) if remove.removed() == own)
 }
@@ -234,11 +237,11 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    pub(crate) fn in_group(mls: &MlsGroup, record: &GroupRecord) -> Self {
+    pub(crate) fn in_group(mls: &MlsGroup, record: &GroupRecord, draft: &Draft) -> Self {
         let only_removals = record.proposals_refused_in == Some(mls.epoch().as_u64());
         let (ours, others): (Vec<_>, Vec<_>) = mls
             .pending_proposals()
-            .partition(|queued| is_for_us(mls, queued) && (!only_removals || is_removal(queued)));
+            .partition(|queued| is_for_us(mls, queued, draft) && (!only_removals || is_removal(queued)));
         let reference = |queued: &QueuedProposal| queued.proposal_reference_ref().as_slice().to_vec();
         Waiting {
             ours: ours.into_iter().map(reference).collect(),

@@ -43,7 +43,7 @@ pub(crate) fn build_commit(
     // A commit that was made moves its state on, so each trial begins with the one that is kept.
     let works =
         |left_out: &Refs| work.open(&current).is_ok_and(|mut trial| make(&mut trial, left_out).is_ok());
-    let left_out = Waiting::in_group(opened.mls(), &work.record).leave_out(works);
+    let left_out = Waiting::in_group(opened.mls(), &work.record, draft).leave_out(works);
     if !plan.stands_alone() && opened.mls().pending_proposals().all(|queued| !is_taken(queued, &left_out)) {
         return Ok(None);
     }

@@ -92,7 +92,7 @@ impl BranchWork<'_> {
             Some(LateMessage { entry, seq, rank, accepted_ms, .. }) => {
                 (Place::Side { entry, seq }, rank, accepted_ms)
             }
-            None => (made.place, self.rank(made), None),
+            None => (made.place, self.rank(made), self.accepted_ms(made.place)),
         };
         let (seq, epoch) = (self.fork.next_message, made.epoch);
         self.fork.next_message += 1;

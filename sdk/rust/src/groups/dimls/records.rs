@@ -305,7 +305,15 @@ fn write(
         add_to_timeline(
             tx,
             dgroup,
-            &StreamMessage { number: *number, sender, seq: *seq, epoch: *epoch, body, flags: *flags },
+            &StreamMessage {
+                number: *number,
+                sender,
+                seq: *seq,
+                epoch: *epoch,
+                body,
+                flags: *flags,
+                item: None,
+            },
         )?;
     }
     for event in events {

@@ -26,7 +26,7 @@ pub(crate) fn build(work: &mut GroupWork, draft: &Draft, me: &Identity) -> Resul
     let mls = work.mls.as_mut().ok_or_else(lost)?;
     let Some(plan) = Plan::make(provider.crypto(), mls, record, draft, me)? else { return Ok(None) };
     drop_unknown_psks(mls, provider)?;
-    let waiting = Waiting::in_group(mls, record);
+    let waiting = Waiting::in_group(mls, record, draft);
     let left_out = waiting.leave_out(|left_out| staged(mls, provider, &plan, me, left_out).is_ok());
     if !plan.stands_alone() && mls.pending_proposals().all(|queued| !is_taken(queued, &left_out)) {
         return Ok(None);

@@ -274,8 +274,14 @@ fn said(work: &mut GroupWork, entry: &LogEntry, message: &Bytes, me: &ClientId) 
     // This client may be the only one with the right to tell its name to those who came in meanwhile.
     work.owes_name |=
         is_name && entry.author.as_ref() == Some(me) && entry.epoch < work.record.newest_member_epoch;
-    if let Some(item) = work.own_item(message) {
-        return send::sent(work, item, id, entry.seq, me.as_bytes());
+    let own = work.own_item(message);
+    own.into_iter().for_each(|item| send::sent(work, item, id, entry.seq, me.as_bytes()));
+    if let Some((_, name)) = work.take_provisional_name(&id) {
+        let judgement = judge_name(work, entry.epoch, me.as_bytes(), me);
+        return judgement.into_iter().for_each(|of| work.decide_name(name.clone(), me.as_bytes(), &of));
+    }
+    if own.is_some() {
+        return;
     }
     match decrypt(work, message, entry.author.as_ref(), me) {
         Ok(Some((sender, body))) if is_name => named(work, entry.epoch, &sender, &body, me),
@@ -303,14 +309,22 @@ fn said(work: &mut GroupWork, entry: &LogEntry, message: &Bytes, me: &ClientId) 
 }
 
 /// Judges a name that was given in `epoch` by the members and roles of the current one.
-fn named(work: &mut GroupWork, epoch: u64, sender: &[u8], body: &[u8], me: &ClientId) {
-    let (Some(mls), Some(name)) = (&work.mls, SharedName::decode(body)) else { return };
+fn judge_name(work: &GroupWork, epoch: u64, sender: &[u8], me: &ClientId) -> Option<Judgement> {
+    let mls = work.mls.as_ref()?;
     let (roles, is_past) = (roles::of(mls), epoch < work.record.epoch);
-    let judgement = Judgement {
+    Some(Judgement {
         holds: may_name(roles.as_ref(), sender) && (!is_past || Roster::of(mls).ids().contains(sender)),
         is_missed: epoch < work.record.newest_member_epoch,
         may_retell: may_name(roles.as_ref(), me.as_bytes()),
+    })
+}
+
+fn named(work: &mut GroupWork, epoch: u64, sender: &[u8], body: &[u8], me: &ClientId) {
+    let (Some(judgement), Some(name)) = (judge_name(work, epoch, sender, me), SharedName::decode(body))
+    else {
+        return;
     };
+    let is_past = epoch < work.record.epoch;
     // The roles of a past epoch are gone. A sender who has just lost the right holds its own name, and has to be corrected.
     let is_other = work.record.name.as_ref().is_some_and(|held| held.text != name.text);
     if !(judgement.holds || is_past && is_other) {

@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     event::EventKind,
     groups::common::{encode, identity::Identity, work::lost},
-    model::{MessageId, Place},
+    model::{MessageId, Place, SharedName},
     store::{NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage, timeline},
 };
 
@@ -51,7 +51,14 @@ pub(crate) fn encrypt(work: &mut GroupWork, id: u64, me: &Identity) -> Result<()
 /// The outbox item `id` is in the log as `entry`, with the number `seq`.
 pub(crate) fn sent(work: &mut GroupWork, id: u64, entry: EntryId, seq: u64, me: &[u8]) {
     work.record.sent_up_to = work.record.sent_up_to.max(seq);
-    if let Some(item) = work.take_item(id).filter(OutboxItem::is_said) {
+    let item = work.take_item(id);
+    // A new name counts at its place in the log, as it does for the other members.
+    if let Some(name) =
+        item.as_ref().and_then(SharedName::of).filter(|name| Some(name) != work.record.name.as_ref())
+    {
+        work.keep_provisional_name(entry, &[], name);
+    }
+    if let Some(item) = item.filter(OutboxItem::is_said) {
         let (place, epoch, body) = (Place::Canonical { seq }, item.epoch, item.body.clone());
         let seq = work.record.message_number(seq);
         let sender = me.to_vec();
@@ -76,6 +83,7 @@ pub(super) fn keep(
 ) {
     let (id, rank) = (MessageId::new(&message.sender, entry), Rank::at(message.seq, 0));
     let header = timeline::header(&(&work.group).into(), &message.sender, &message.body, flags, id);
+    let accepted_ms = work.accepted_ms(message.place);
     work.messages.push(NewMessage {
         message,
         id,
@@ -84,6 +92,6 @@ pub(super) fn keep(
         rank,
         flags,
         first_entry: None,
-        accepted_ms: None,
+        accepted_ms,
     });
 }

@@ -322,5 +322,8 @@ impl History<'_> {
         }
         let imported = target.app().import_history(&archive, &key).unwrap();
         *self.compared.entry("imported").or_default() += imported;
+        // At once, because shared read positions would soon hide a wrong mark.
+        self.observe();
+        self.compare_changed();
     }
 }

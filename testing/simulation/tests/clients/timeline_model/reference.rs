@@ -149,7 +149,18 @@ impl Reference {
             all.into_iter().partition(|message| message.by_member);
         let mut seen = BTreeSet::new();
         messages.retain(|message| message.kind != Kind::Void && seen.insert(message.id.clone()));
-        Reference { person: person.into(), messages, uncounted, deleted_elsewhere, now_ms }
+        let mut reference =
+            Reference { person: person.into(), messages, uncounted, deleted_elsewhere, now_ms };
+        let is_moot = |edit: &&Message| {
+            let target =
+                edit.target().and_then(|id| reference.find(id)).filter(|target| target.stage < Stage::Queued);
+            edit.stage == Stage::Failed
+                && matches!(edit.kind, Kind::Edit { .. })
+                && target.is_some_and(|target| reference.is_deleted(target, Stage::Final))
+        };
+        let moot = Vec::from_iter(reference.messages.iter().filter(is_moot).map(|edit| edit.id.clone()));
+        reference.messages.retain(|message| !moot.contains(&message.id));
+        reference
     }
 
     /// The timeline for a person who has read these messages.

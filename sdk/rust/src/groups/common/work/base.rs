@@ -9,7 +9,7 @@ use crate::{
     intents::{Action, Ended, Origin, Queue, StoredIntent},
     limits::MAX_INTENTS,
     model::{
-        self, AnyGroupId, LeftReason,
+        self, AnyGroupId, LeftReason, Place,
         timeline::{Change, Unsent},
     },
     store::{
@@ -120,6 +120,12 @@ impl Base {
     pub(crate) fn note_changes(&mut self, changes: impl IntoIterator<Item = Change>) {
         let seq = self.record.seq.max(self.record.sent_up_to);
         self.changes.extend(changes.into_iter().map(|change| (seq, change)));
+    }
+
+    /// When the log accepted the entry that is being applied, if a message has its place there.
+    pub(crate) fn accepted_ms(&self, place: Place) -> Option<u64> {
+        let (Place::Canonical { seq } | Place::Side { seq, .. }) = place else { return None };
+        self.times.last().filter(|(of, _)| *of == seq).map(|(_, ms)| *ms)
     }
 
     /// Whether the user has asked to leave.

@@ -183,6 +183,10 @@ impl Base {
         }
         let mut base = Base::new(group, record, outbox);
         base.keep_messages();
+        // A DeMLS group skips entries only in some cases.
+        if !base.record.may_branch() {
+            base.abandon_provisional_names();
+        }
         base
     }
 }

@@ -107,6 +107,9 @@ impl<'a> Work<'a> {
         if !self.record.has_admin_history {
             self.note_admins()?;
         }
+        if followed.accepted_ms > 0 {
+            self.times.push((followed.entry.seq, followed.accepted_ms));
+        }
         let changes = self.changes.len();
         match self {
             Work::Single(work) => mls::apply(work, &followed.entry, me)?,
@@ -116,9 +119,6 @@ impl<'a> Work<'a> {
         self.heed_own_devices(notices, events, me);
         if self.record.state_id() != head {
             self.note_admins()?;
-        }
-        if followed.accepted_ms > 0 {
-            self.times.push((followed.entry.seq, followed.accepted_ms));
         }
         Ok(())
     }
