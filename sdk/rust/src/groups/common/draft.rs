@@ -82,8 +82,8 @@ fn check(mls: &MlsGroup, record: &GroupRecord, draft: &Draft, me: &Identity) -> 
 }
 
 impl Work<'_> {
-    /// Whether the group is an invitation that the user has not accepted. The client then adds nobody by itself: a committer counts as
-    /// the inviter, and one's own device as consent.
+    /// Whether the group is an invitation that the user has not accepted. The client then neither commits nor repeats the Adds of
+    /// others: a committer counts as the inviter, and one's own device as consent.
     pub(crate) fn is_unanswered(&self, by: &Committer<'_>) -> bool {
         by.asks && self.record.unconfirmed
     }
