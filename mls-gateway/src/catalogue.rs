@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use service_kit::clock::ticker;
+use concordat_proto::ordering::v1::Catalogue;
+use service_kit::{clock::ticker, metrics::GaugeSet};
 use tokio::sync::watch;
 
 use crate::{
@@ -35,15 +36,9 @@ pub(crate) async fn store(cluster: Arc<Cluster>, store: Arc<Store>) {
 /// The name under which gateways link their relays. A gateway that has set its copies of a restored cell aside must not exchange entries
 /// with one that has not, so the name includes the last restore that this process started with.
 pub(crate) fn relay_name(cluster: &Cluster, cluster_id: &str) -> String {
-    match cluster
-        .board
-        .cells
-        .first()
-        .into_iter()
-        .flat_map(|first| &first.cells)
-        .map(|cell| cell.generation)
-        .max()
-    {
+    let generations =
+        |first: &Catalogue| first.shards.iter().map(|of| first.shard_generation(of.shard)).max();
+    match cluster.board.cells.first().and_then(generations) {
         None | Some(0) => cluster_id.to_owned(),
         Some(generation) => format!("{cluster_id}+{generation}"),
     }
@@ -61,20 +56,26 @@ pub(crate) async fn name_relay(cluster: &Cluster, cluster_id: &str, name: &watch
 pub(crate) async fn observe(cluster: Arc<Cluster>) {
     let (cells, mut logged) = (&cluster.board.cells, BTreeSet::new());
     let _ = cells.changes().wait_for(Option::is_some).await.map(drop);
-    let mut ticks = ticker(CELL_METRICS_INTERVAL);
+    let (mut ticks, mut gauges) = (ticker(CELL_METRICS_INTERVAL), GaugeSet::default());
     loop {
         ticks.tick().await;
         let catalogue = cells.catalogue().unwrap_or_default();
-        for shard in &catalogue.shards {
-            metrics::shard_of_cell(shard.shard, &shard.cell, cluster.is_in_own_region(shard.shard));
+        let mut values = Vec::new();
+        for shard in catalogue.live_shards() {
+            values.push(metrics::shard_of_cell(
+                shard.shard,
+                &shard.cell,
+                cluster.is_in_own_region(shard.shard),
+            ));
         }
-        for cell in catalogue.shards.iter().map(|shard| &shard.cell).collect::<BTreeSet<_>>() {
+        for cell in catalogue.live_shards().map(|shard| &shard.cell).collect::<BTreeSet<_>>() {
             let is_reachable =
                 catalogue.shards_of(cell).any(|shard| cluster.modes.of(shard) != Mode::Unavailable);
-            metrics::cell(cell, is_reachable, cells.needs_restart(cell));
+            values.extend(metrics::cell(cell, is_reachable, cells.needs_restart(cell)));
             if cells.needs_restart(cell) && logged.insert(cell.clone()) {
                 tracing::error!(cell, "this cell was given up: restart this gateway to use it again");
             }
         }
+        gauges.replace(values);
     }
 }

@@ -5,6 +5,7 @@ use std::{sync::OnceLock, time::Duration};
 use concordat_proto::catalogue::region_of;
 use group_log::fork::Mode;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+use service_kit::metrics::{ABSENT, Series};
 
 use crate::mls::MessageKind;
 
@@ -263,6 +264,10 @@ pub(crate) fn mode(shard: u32, number: u8, name: &'static str) {
     counter!(MODE_CHANGES, "shard" => shard.to_string(), "mode" => name).increment(1);
 }
 
+pub(crate) fn remove_mode(shard: u32) {
+    gauge!(MODE, "shard" => shard.to_string()).set(ABSENT);
+}
+
 /// A DeMLS group is in another mode now; before, it was in none if it is new.
 pub(crate) fn group_mode(from: Option<&'static str>, to: &'static str) {
     if let Some(from) = from {
@@ -339,15 +344,23 @@ pub(crate) fn identity(foreign_nodes: usize, is_id_shared: bool) {
     gauge!(ID_SHARED).set(f64::from(is_id_shared));
 }
 
-pub(crate) fn shard_of_cell(shard: u32, cell: &str, is_own: bool) {
-    let (region, shard) = (region_of(cell).to_owned(), shard.to_string());
-    gauge!(SHARD_INFO, "shard" => shard, "region" => region, "cell" => cell.to_owned(), "own" => is_own.to_string()).set(1.0);
+pub(crate) fn shard_of_cell(shard: u32, cell: &str, is_own: bool) -> (Series, f64) {
+    let labels = [
+        ("shard", &shard.to_string()[..]),
+        ("region", region_of(cell)),
+        ("cell", cell),
+        ("own", &is_own.to_string()),
+    ]
+    .map(|(name, value)| (name, value.to_owned()));
+    ((SHARD_INFO, labels.to_vec()), 1.0)
 }
 
-pub(crate) fn cell(cell: &str, is_reachable: bool, needs_restart: bool) {
-    let labels = [("region", region_of(cell).to_owned()), ("cell", cell.to_owned())];
-    gauge!(CELL_REACHABLE, &labels).set(f64::from(is_reachable));
-    gauge!(CELL_NEEDS_RESTART, &labels).set(f64::from(needs_restart));
+pub(crate) fn cell(cell: &str, is_reachable: bool, needs_restart: bool) -> [(Series, f64); 2] {
+    let labels = vec![("region", region_of(cell).to_owned()), ("cell", cell.to_owned())];
+    [
+        ((CELL_REACHABLE, labels.clone()), is_reachable.into()),
+        ((CELL_NEEDS_RESTART, labels), needs_restart.into()),
+    ]
 }
 
 pub(crate) fn storage(free_bytes: Option<u64>, is_usable: bool) {

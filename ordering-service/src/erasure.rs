@@ -84,7 +84,7 @@ fn next_step(node: &Node, shard: &SharedShard) -> Result<Vec<ForgetDevice>, ApiE
         return Ok(directory.departures(shard.reader().last_departure()?)?);
     }
     let mut through = u64::MAX;
-    for id in 1..=node.data_shards() {
+    for id in node.live_shards() {
         through = through.min(match shards.get(id) {
             Some(data) => data.reader().last_departure()?,
             None => node.current_proof(id).map_or(0, |proof| proof.last_departure),

@@ -46,6 +46,8 @@ pub(crate) const REFUTED_INVITATIONS: u32 = 11;
 pub(crate) const KEPT_INVITATIONS: u32 = 11;
 /// A reported proposal to leave does not end a stay that began after its epoch.
 pub(crate) const STALE_PROPOSALS: u32 = 11;
+/// Shards move between cells, and cells can be retired. An older node would drop these fields of the catalogue.
+pub(crate) const MOVES: u32 = 11;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use concordat_proto::ordering::v1::{Outcome, ShardQuorum, outcome::Outcome as Kind};
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+use service_kit::metrics::Series;
 
 use crate::{storage, types::NodeId};
 
@@ -173,12 +174,12 @@ impl NodeMetrics {
         gauge!(CELL_INFO, &self.cell_labels(cell)).set(1.0);
     }
 
-    pub(crate) fn shard_of_cell(&self, shard: u32, cell: &str) {
-        gauge!(SHARD_INFO, &[self.cell_labels(cell), vec![("shard", shard.to_string())]].concat()).set(1.0);
+    pub(crate) fn shard_of_cell(&self, shard: u32, cell: &str) -> Series {
+        (SHARD_INFO, [self.cell_labels(cell), vec![("shard", shard.to_string())]].concat())
     }
 
-    pub(crate) fn cell_quorum(&self, cell: &str, has_quorum: bool) {
-        gauge!(CELL_HAS_QUORUM, &self.cell_labels(cell)).set(f64::from(has_quorum));
+    pub(crate) fn cell_quorum(&self, cell: &str) -> Series {
+        (CELL_HAS_QUORUM, self.cell_labels(cell))
     }
 
     fn cell_labels(&self, cell: &str) -> Vec<(&'static str, String)> {

@@ -230,6 +230,14 @@ impl Node {
         self.catalogue().map_or_else(|| self.bootstrapped_shards(), |catalogue| catalogue.data_shards())
     }
 
+    /// The data shards of the whole cluster, without those that are lost.
+    pub(crate) fn live_shards(&self) -> Vec<ShardId> {
+        match self.catalogue() {
+            Some(catalogue) => catalogue.live_shards().map(|shard| shard.shard).collect(),
+            None => (1..=self.bootstrapped_shards()).collect(),
+        }
+    }
+
     /// The number of data shards that the cluster was formed with.
     pub(crate) fn bootstrapped_shards(&self) -> u32 {
         self.identity.cluster().map_or(0, |cluster| cluster.data_shards)
@@ -266,8 +274,8 @@ impl Node {
 
     /// What the leader of a shard last reported in a ping, unless its cell was given up since.
     pub(crate) fn current_proof(&self, shard: ShardId) -> Option<LeaderProof> {
-        let generation = self.catalogue().and_then(|all| Some(all.generation(&all.shard(shard)?.cell)));
-        self.reach.proof(shard).filter(|proof| proof.generation >= generation.unwrap_or(0))
+        let generation = self.catalogue().map_or(0, |catalogue| catalogue.shard_generation(shard));
+        self.reach.proof(shard).filter(|proof| proof.generation >= generation)
     }
 
     /// The leader of any shard of the cluster, if one is known.

@@ -26,7 +26,7 @@ pub fn status(node: &Node) -> GetStatusResponse {
     let quorum = node.quorum.latest();
     let shards = node.shards.get().into_iter().flat_map(|shards| shards.iter());
     let catalogue = cells::published(node);
-    let remote = (1..=node.data_shards()).filter(|shard| node.shard(*shard).is_err());
+    let remote = node.live_shards().into_iter().filter(|shard| node.shard(*shard).is_err());
     GetStatusResponse {
         cluster_id: node.identity.cluster().map(|c| c.id).unwrap_or_default(),
         node_id: node.identity.node_id,
@@ -47,6 +47,7 @@ pub fn status(node: &Node) -> GetStatusResponse {
         cell: if catalogue.is_some() { node.config.cell.to_string() } else { String::new() },
         remote_shards: remote.map(|shard| cells::observe(node, shard)).collect(),
         catalogue,
+        ..GetStatusResponse::default()
     }
 }
 
@@ -119,7 +120,7 @@ pub(crate) fn why_not_ready(node: &Node) -> Option<String> {
     }
     if !node.cells.is_in_service() {
         return Some(format!(
-            "this node is not in service in cell {}: it has not joined yet (its log says why), or the cell was given up",
+            "this node is not in service in cell {}: it has not joined yet (its log says why), or the cell was given up or retired",
             node.config.cell
         ));
     }

@@ -1,6 +1,6 @@
 //! Lookups in the [`Catalogue`] of cells, which nodes and gateways must make in the same way.
 
-use crate::ordering::v1::{Catalogue, Cell, CellShard};
+use crate::ordering::v1::{Catalogue, Cell, CellShard, MoveStage};
 
 /// The region of a cluster's first nodes.
 pub const MAIN_REGION: &str = "main";
@@ -35,6 +35,18 @@ pub fn tag_of(group_id: &[u8]) -> Option<&[u8]> {
     }
 }
 
+impl CellShard {
+    /// Whether the shard's cell was given up and retired, so that no node will ever store it.
+    pub fn is_lost(&self) -> bool {
+        self.cell.is_empty()
+    }
+
+    /// While the shard moves: the stage, and the other cell that takes part.
+    pub fn moving(&self) -> Option<(MoveStage, &str)> {
+        self.transfer.as_ref().map(|transfer| (transfer.stage(), transfer.other_cell.as_str()))
+    }
+}
+
 impl Catalogue {
     /// The cell with this name.
     pub fn cell(&self, name: &str) -> Option<&Cell> {
@@ -51,7 +63,22 @@ impl Catalogue {
         self.shards.get(usize::try_from(shard.checked_sub(1)?).ok()?)
     }
 
-    /// The number of data shards, which is also the highest shard number.
+    /// The data shards that are not lost, in order.
+    pub fn live_shards(&self) -> impl Iterator<Item = &CellShard> {
+        self.shards.iter().filter(|shard| !shard.is_lost())
+    }
+
+    /// The version of the catalogue in which a shard's log last went back in time, or 0. A move does not change it.
+    pub fn shard_generation(&self, shard: u32) -> u64 {
+        self.shard(shard).map_or(0, |shard| shard.generation.unwrap_or_else(|| self.generation(&shard.cell)))
+    }
+
+    /// The oldest version of the catalogue as of which copies of a cell's shards are still valid.
+    pub fn valid_since(&self, cell: &str) -> u64 {
+        self.shards_of(cell).map(|shard| self.shard_generation(shard)).max().unwrap_or(0)
+    }
+
+    /// The number of data shards, lost ones included, which is also the highest shard number.
     pub fn data_shards(&self) -> u32 {
         self.shards.last().map_or(0, |last| last.shard)
     }

@@ -1,6 +1,6 @@
 //! The Prometheus recorder of a process, and the metrics that every process has.
 
-use std::sync::Mutex;
+use std::{collections::BTreeMap, sync::Mutex};
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
@@ -93,12 +93,45 @@ pub fn recorder() -> Result<PrometheusHandle, RecorderError> {
 /// Everything that is measured, and what the operating system says about the process (`process_*`), as Prometheus reads it.
 pub(crate) fn render(handle: &PrometheusHandle) -> String {
     Collector::default().collect();
-    handle.render()
+    handle.render().split_inclusive('\n').filter(|line| !line.ends_with(" NaN\n")).collect()
+}
+
+/// The value of a gauge whose subject no longer exists. The recorder cannot delete a series, so the page omits those with this value.
+pub const ABSENT: f64 = f64::NAN;
+
+/// The name and the labels of one series.
+pub type Series = (&'static str, Vec<(&'static str, String)>);
+
+/// Gauges whose labels come and go.
+#[derive(Default)]
+pub struct GaugeSet(BTreeMap<Series, f64>);
+
+impl GaugeSet {
+    /// Sets these gauges, and removes those of the previous call that are not among them.
+    pub fn replace(&mut self, values: impl IntoIterator<Item = (Series, f64)>) {
+        let before = std::mem::replace(&mut self.0, values.into_iter().collect());
+        let gone =
+            before.keys().filter(|series| !self.0.contains_key(series)).map(|series| (series, &ABSENT));
+        for ((name, labels), value) in gone.chain(&self.0) {
+            gauge!(*name, labels).set(*value);
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_series_that_is_not_set_again_leaves_the_page() {
+        let (handle, mut gauges) = (recorder().unwrap(), GaugeSet::default());
+        let of = |cell: &str| (("concordat_test_cell", vec![("cell", cell.to_owned())]), 0.0);
+        gauges.replace([of("kept"), of("gone")]);
+        assert!(render(&handle).contains("\"gone\"} 0"));
+        gauges.replace([of("kept")]);
+        let page = render(&handle);
+        assert!(page.contains("\"kept\"} 0") && !page.contains("\"gone\""), "{page}");
+    }
 
     #[test]
     fn installing_twice_gives_the_same_recorder() {

@@ -221,7 +221,8 @@ impl Api {
     ) -> Result<AckWelcomesResponse, GatewayError> {
         let cursor =
             request.cursor.ok_or_else(|| GatewayError::bad_field("cursor", "a cursor", "nothing"))?;
-        let places = places(cursor)?;
+        let mut places = places(cursor)?;
+        places.retain(|shard, _| !self.cluster.board.cells.is_lost(*shard));
         let shards = self.cluster.board.shards();
         if let Some(unknown) = places.keys().find(|shard| !shards.is_empty() && !shards.contains(shard)) {
             return Err(GatewayError::bad_field("cursor.positions", "shards of this cluster", unknown));

@@ -75,6 +75,7 @@ impl Pool {
     pub(super) fn check_route(&self, Route { shard, needs_quorum }: Route) -> Result<(), GatewayError> {
         let cells = &self.board().cells;
         let Some(catalogue) = cells.catalogue() else { return Ok(()) };
+        cells.check_not_lost(shard)?;
         if let Some(cell) = catalogue.shard(shard).map(|shard| &shard.cell)
             && !self.board().is_stored(shard, Instant::now())
             && !cells.have_grown_within(self.timeouts.connect)

@@ -11,15 +11,19 @@ use std::{
 
 use concordat_proto::{
     catalogue::region_of,
-    ordering::v1::{Catalogue, QuorumState},
+    ordering::v1::{Catalogue, CellShard, QuorumState},
 };
+use group_log::deletion::Denied;
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
 };
 
-use crate::limits::{CONNECT_TIMEOUT, FIRST_DATA_SHARD, SHARDS_MAX};
+use crate::{
+    error::GatewayError,
+    limits::{CONNECT_TIMEOUT, FIRST_DATA_SHARD, SHARDS_MAX},
+};
 
 pub struct Cells {
     newest: watch::Sender<Option<Arc<Catalogue>>>,
@@ -94,13 +98,13 @@ impl Cells {
         state.generation >= generation && !self.needs_restart(&state.cell)
     }
 
-    /// Whether the cell was given up after this gateway started.
+    /// Whether a shard of the cell was given up after this gateway started.
     pub(crate) fn needs_restart(&self, cell: &str) -> bool {
         let newest = self.newest.borrow();
         newest
             .as_ref()
             .zip(self.first())
-            .is_some_and(|(newest, first)| newest.generation(cell) > first.version)
+            .is_some_and(|(newest, first)| newest.valid_since(cell) > first.version)
     }
 
     /// Whether some shards are known for less than `limit`, so that their nodes may not be connected yet.
@@ -117,8 +121,25 @@ impl Cells {
 
     /// The first shard of each cell.
     pub(super) fn first_shards(&self) -> BTreeSet<u32> {
-        let last = self.newest.borrow().as_ref().map_or(FIRST_DATA_SHARD, |all| all.data_shards());
-        (FIRST_DATA_SHARD..=last).map(|shard| self.first_shard_beside(shard)).collect()
+        match self.catalogue() {
+            Some(all) => all.live_shards().map(|shard| self.first_shard_beside(shard.shard)).collect(),
+            None => [FIRST_DATA_SHARD].into(),
+        }
+    }
+
+    /// Whether the shard's cell was retired with it.
+    pub(crate) fn is_lost(&self, shard: u32) -> bool {
+        self.newest.borrow().as_ref().and_then(|all| all.shard(shard)).is_some_and(CellShard::is_lost)
+    }
+
+    /// The groups of a lost shard count as deleted, so that clients stop waiting for them.
+    pub(crate) fn check_not_lost(&self, shard: u32) -> Result<(), GatewayError> {
+        if self.is_lost(shard) { Err(GatewayError::Refused(Denied::Deleted.into())) } else { Ok(()) }
+    }
+
+    /// The first shard from `shard` on that is not lost.
+    pub(super) fn live_shard_from(&self, shard: u32) -> Option<u32> {
+        self.catalogue()?.live_shards().map(|live| live.shard).find(|live| *live >= shard)
     }
 
     /// The last of the consecutive shards from `shard` on that are in one cell. `None` after the last shard.
@@ -141,7 +162,7 @@ impl Cells {
 
 #[cfg(test)]
 mod tests {
-    use concordat_proto::ordering::v1::{Cell, CellShard};
+    use concordat_proto::ordering::v1::Cell;
 
     use super::*;
 
@@ -151,7 +172,7 @@ mod tests {
             |(shard, cell): (u32, &str)| CellShard { shard, cell: cell.into(), ..CellShard::default() };
         Catalogue {
             version,
-            cells: vec![Cell { name: "eu/1".into(), generation: eu_generation, state: 0 }],
+            cells: vec![Cell { name: "eu/1".into(), generation: eu_generation, ..Cell::default() }],
             shards: (1..).zip(cells).map(shard).collect(),
             members: Vec::new(),
         }
@@ -182,6 +203,17 @@ mod tests {
         cells.learn(catalogue(4, 4));
         assert!(!report(&cells, "eu/1", 0, catalogue(3, 0)));
         assert!(report(&cells, "eu/1", 4, catalogue(5, 4)));
+    }
+
+    #[test]
+    fn nothing_waits_for_a_lost_shard() {
+        let (cells, mut retired) = (Cells::default(), catalogue(5, 4));
+        retired.shards[2..4].iter_mut().for_each(|shard| shard.cell.clear());
+        cells.learn(retired);
+        assert_eq!(cells.first_shards(), [1].into());
+        assert_eq!([2, 3, 6].map(|shard| cells.live_shard_from(shard)), [Some(2), Some(5), None]);
+        assert!(cells.check_not_lost(2).is_ok());
+        assert!(matches!(cells.check_not_lost(3), Err(GatewayError::Refused(no)) if no.is_deleted()));
     }
 
     #[test]

@@ -49,7 +49,7 @@ impl Reader {
     ) -> Result<Vec<ClientGroup>, GatewayError> {
         let call = |mut client: NodeClient, request| async move { client.list_groups(request).await };
         loop {
-            let Some((route, last_shard)) = self.run_at(after.as_ref(), linearizable).await else {
+            let Some((route, last_shard)) = self.run_at(&mut after, linearizable).await else {
                 return Ok(Vec::new());
             };
             let request = pb::ListGroupsRequest {
@@ -77,7 +77,7 @@ impl Reader {
             unknown_if_old(client.list_own_groups(request).await)
         };
         loop {
-            let Some((route, last_shard)) = self.run_at(after.as_ref(), true).await else {
+            let Some((route, last_shard)) = self.run_at(&mut after, true).await else {
                 return Ok(Default::default());
             };
             let request = pb::ListOwnGroupsRequest { client_id: client.to_bytes(), after, last_shard };
@@ -90,10 +90,15 @@ impl Reader {
     }
 
     /// Where to send the read of a list that continues after `after`, and the last shard that it covers (0 for all). `None` after the end.
-    async fn run_at(&self, after: Option<&ClientGroup>, needs_quorum: bool) -> Option<(Route, u32)> {
+    /// Moves `after` past lost shards.
+    async fn run_at(&self, after: &mut Option<ClientGroup>, needs_quorum: bool) -> Option<(Route, u32)> {
         self.pool.until_cells_are_known().await;
-        let (cells, shard) =
-            (&self.pool.board().cells, after.map_or(0, |after| after.shard).max(FIRST_DATA_SHARD));
+        let (cells, mut shard) =
+            (&self.pool.board().cells, after.as_ref().map_or(0, |after| after.shard).max(FIRST_DATA_SHARD));
+        if cells.is_lost(shard) {
+            shard = cells.live_shard_from(shard)?;
+            *after = Some(ClientGroup { shard, ..ClientGroup::default() });
+        }
         Some((Route { shard, needs_quorum }, if cells.exist() { cells.end_of_run(shard)? } else { 0 }))
     }
 

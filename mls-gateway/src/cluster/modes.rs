@@ -48,6 +48,8 @@ pub(crate) fn mode_to_wire(mode: fork::Mode) -> pb::Mode {
 pub struct Modes {
     started: Instant,
     shards: Mutex<BTreeMap<u32, watch::Sender<Mode>>>,
+    /// Shards that will never have a quorum again. Locked after `shards`.
+    lost: Mutex<Vec<u32>>,
     best: watch::Sender<Mode>,
 }
 
@@ -58,6 +60,7 @@ impl Modes {
         Arc::new(Self {
             started,
             shards: Mutex::default(),
+            lost: Mutex::default(),
             best: watch::Sender::new(Mode::Suspect { since: started }),
         })
     }
@@ -97,7 +100,21 @@ impl Modes {
     pub fn unavailable(&self) -> Vec<u32> {
         let shards = self.shards.lock();
         let unavailable = shards.iter().filter(|(_, mode)| *mode.borrow() == Mode::Unavailable);
-        unavailable.map(|(shard, _)| *shard).collect()
+        let lost = self.lost.lock();
+        unavailable.map(|(shard, _)| *shard).filter(|shard| !lost.contains(shard)).collect()
+    }
+
+    /// Returns the lost shards. Their groups stay unavailable, but nothing else waits for them, and no alert fires.
+    fn note_lost(&self, board: &QuorumBoard, shards: &BTreeMap<u32, watch::Sender<Mode>>) -> Vec<u32> {
+        let mut lost = self.lost.lock();
+        for (&shard, mode) in shards {
+            if board.cells.is_lost(shard) && !lost.contains(&shard) {
+                lost.push(shard);
+                mode.send_replace(Mode::Unavailable);
+                metrics::remove_mode(shard);
+            }
+        }
+        lost.clone()
     }
 
     /// Keeps the modes in step with what the nodes say about their quorum, for good.
@@ -111,7 +128,8 @@ impl Modes {
             for shard in known.into_iter().chain([DIRECTORY_SHARD]) {
                 shards.entry(shard).or_insert_with(|| watch::Sender::new(Mode::Suspect { since: now }));
             }
-            for (&shard, mode) in shards.iter() {
+            let lost = self.note_lost(&board, &shards);
+            for (&shard, mode) in shards.iter().filter(|(shard, _)| !lost.contains(shard)) {
                 let has_quorum = board.has_quorum(shard, now);
                 mode.send_if_modified(|mode| {
                     let new = next(*mode, has_quorum, now);

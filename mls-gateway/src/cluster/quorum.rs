@@ -190,10 +190,10 @@ impl QuorumBoard {
         self.changed.subscribe()
     }
 
-    /// Every shard in the catalogue, or without one every shard that a node has reported.
+    /// Every shard in the catalogue that is not lost, or without one every shard that a node has reported.
     pub fn shards(&self) -> BTreeSet<u32> {
         match self.cells.catalogue() {
-            Some(catalogue) => (DIRECTORY_SHARD..=catalogue.data_shards()).collect(),
+            Some(catalogue) => catalogue.live_shards().map(|of| of.shard).chain([DIRECTORY_SHARD]).collect(),
             None => self.state.lock().reports.values().flat_map(|r| r.shards.keys().copied()).collect(),
         }
     }

@@ -119,6 +119,7 @@ impl Router {
         // An attempt was lost: the command may be applied although nobody said so.
         let mut in_doubt = false;
         loop {
+            self.pool.board().cells.check_not_lost(shard)?;
             if self.modes.of(shard) == Mode::Unavailable {
                 let unreached = || self.pool.cut_off_or(GatewayError::NoQuorum);
                 return Err(if in_doubt { GatewayError::OutcomeUnknown } else { unreached() });

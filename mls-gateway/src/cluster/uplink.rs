@@ -146,9 +146,8 @@ pub(super) async fn keep_cells_connected(
     let mut tasks = BTreeMap::new();
     loop {
         let catalogue = catalogues.borrow_and_update().clone().unwrap_or_default();
-        for CellShard { shard, cell, .. } in &catalogue.shards {
-            let connect =
-                || tokio::spawn(keep_cell_connected(pool.clone(), cell.clone(), *shard, rng.fork()));
+        for CellShard { cell, .. } in catalogue.live_shards() {
+            let connect = || tokio::spawn(keep_cell_connected(pool.clone(), cell.clone(), rng.fork()));
             tasks.entry(cell.clone()).or_insert_with(|| AbortOnDropHandle::new(connect()));
         }
         if catalogues.changed().await.is_err() {
@@ -157,7 +156,7 @@ pub(super) async fn keep_cells_connected(
     }
 }
 
-async fn keep_cell_connected(weak: Weak<Pool>, cell: String, shard: u32, rng: Randomness) {
+async fn keep_cell_connected(weak: Weak<Pool>, cell: String, rng: Randomness) {
     let (mut backoff, mut attempts) = (Backoff::new(RECONNECT_PAUSE, SITE_RECONNECT_PAUSE_MAX), 0);
     loop {
         let Some(pool) = weak.upgrade() else { return };
@@ -165,8 +164,9 @@ async fn keep_cell_connected(weak: Weak<Pool>, cell: String, shard: u32, rng: Ra
         // Dialling costs bytes, so only the first connection probes whether the line is up.
         let is_up =
             pool.uplink.iter().any(|uplink| pool.by_preference().iter().any(|node| uplink.is_home(node)));
-        let is_wanted = is_up && pool.for_shard(shard).is_empty() && !cells.needs_restart(&cell);
         let catalogue = cells.catalogue().unwrap_or_default();
+        let is_missing = catalogue.shards_of(&cell).any(|shard| pool.for_shard(shard).is_empty());
+        let is_wanted = is_up && is_missing && !cells.needs_restart(&cell);
         let nodes: Vec<_> = catalogue.members.iter().filter(|node| node.cell == cell && is_wanted).collect();
         drop(pool);
         let Some(next) = nodes.get(attempts % nodes.len().max(1)) else {

@@ -121,6 +121,7 @@ impl Dispatcher {
 
     fn add_cells(&mut self) {
         let cells: BTreeSet<u32> = self.pool.board().cells.first_shards();
+        self.streams.retain(|cell, _| cells.contains(cell));
         for cell in cells {
             let start = || follow::start(Arc::clone(&self.pool), cell, self.signals.clone());
             self.streams.entry(cell).or_insert_with(start);
@@ -135,6 +136,11 @@ impl Dispatcher {
 
     /// Subscribes and unsubscribes so that `what` is active in exactly the cells that store it. Returns the new bit mask.
     fn place(&self, id: u64, what: Option<&Followed>, before: u128) -> u128 {
+        if let Some(Followed::Group(group)) = what
+            && let Err(error) = self.pool.board().cells.check_not_lost(group.shard)
+        {
+            group.sink.failed(error);
+        }
         let mut now = 0;
         for (cell, (stream, _)) in &self.streams {
             let wanted = what.filter(|what| match what {

@@ -42,7 +42,7 @@ impl Delivery {
             };
         };
         let region = if is_named { region } else { &self.cluster.region };
-        let shards = catalogue.shards.iter().filter(|shard| region_of(&shard.cell) == region);
+        let shards = catalogue.live_shards().filter(|shard| region_of(&shard.cell) == region);
         match self
             .choose_among(&group_id(&random)?, shards.map(|shard| shard.shard))
             .and_then(|id| catalogue.shard(id))
@@ -51,7 +51,7 @@ impl Delivery {
             None if !is_named => Err(self.no_shards()),
             None => {
                 let regions: BTreeSet<&str> =
-                    catalogue.shards.iter().map(|shard| region_of(&shard.cell)).collect();
+                    catalogue.live_shards().map(|shard| region_of(&shard.cell)).collect();
                 Err(GatewayError::bad_field("region", Vec::from_iter(regions).join(" or "), region))
             }
         }

@@ -10,9 +10,10 @@ use concordat_proto::{
         BootstrapResponse, DeleteGroupRequest, DeleteGroupResponse, DrainRequest, DrainResponse,
         ErasePersonRequest, ErasePersonResponse, EvictGatewayRequest, EvictGatewayResponse, ExamineRequest,
         ExamineResponse, GetStatusRequest, GetStatusResponse, GiveUpCellRequest, GiveUpCellResponse,
-        ListDevicesRequest, ListDevicesResponse, ListGatewaysRequest, ListGatewaysResponse, PromoteRequest,
-        PromoteResponse, ReadAccountsRequest, RecordBackupRequest, RecordBackupResponse, RemoveRequest,
-        RemoveResponse, RevokeDeviceRequest, RevokeDeviceResponse, SetLogFilterRequest, SetLogFilterResponse,
+        ListDevicesRequest, ListDevicesResponse, ListGatewaysRequest, ListGatewaysResponse, MoveShardRequest,
+        MoveShardResponse, PromoteRequest, PromoteResponse, ReadAccountsRequest, RecordBackupRequest,
+        RecordBackupResponse, RemoveRequest, RemoveResponse, RetireCellRequest, RetireCellResponse,
+        RevokeDeviceRequest, RevokeDeviceResponse, SetLogFilterRequest, SetLogFilterResponse,
         TransferLeaderRequest, TransferLeaderResponse, admin_server::Admin,
     },
     raft::v1::{Voters, administer_request::Change},
@@ -115,6 +116,18 @@ impl Admin for AdminApi {
         // Without the lock for changes, which an admission to the lost cell may hold for minutes.
         cells::change::give_up(&self.node, request.into_inner()).await?;
         Ok(Response::new(GiveUpCellResponse {}))
+    }
+
+    async fn move_shard(&self, _: Request<MoveShardRequest>) -> Result<Response<MoveShardResponse>, Status> {
+        Err(Status::unimplemented("this node cannot move shards"))
+    }
+
+    async fn retire_cell(
+        &self,
+        request: Request<RetireCellRequest>,
+    ) -> Result<Response<RetireCellResponse>, Status> {
+        cells::change::retire(&self.node, request.into_inner()).await?;
+        Ok(Response::new(RetireCellResponse {}))
     }
 
     async fn transfer_leader(

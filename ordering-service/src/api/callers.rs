@@ -35,7 +35,7 @@ fn check(node: &Node, request: &Request<()>) -> Result<(), String> {
     }
     let Some(catalogue) = node.catalogue() else { return Ok(()) };
     match catalogue_version(request) {
-        Some(version) if version >= catalogue.generation(cell.as_str()) => Ok(()),
+        Some(version) if version >= catalogue.valid_since(cell.as_str()) => Ok(()),
         Some(_) => Err(format!("cell {cell} was restored after this gateway started: restart the gateway")),
         None => {
             let name = gateway_name(request);

@@ -93,6 +93,6 @@ async fn send_all(node: &Node, out: &mpsc::Sender<Result<BackupResponse, Status>
 pub(super) fn of_cell(head: BackupHead, cell: &CellName, catalogue: Option<&Catalogue>) -> BackupHead {
     let Some(catalogue) = catalogue else { return head };
     let others: BTreeSet<_> =
-        catalogue.shards.iter().map(|shard| &shard.cell).filter(|name| *name != cell.as_str()).collect();
+        catalogue.live_shards().map(|shard| &shard.cell).filter(|name| *name != cell.as_str()).collect();
     BackupHead { cell: cell.to_string(), other_cells: others.into_iter().cloned().collect(), ..head }
 }

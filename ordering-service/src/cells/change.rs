@@ -1,11 +1,12 @@
-//! Changes of the catalogue: admitting a node to a cell, adding shards, and giving up a cell. Each can be repeated after a failure.
+//! Changes of the catalogue: admitting a node to a cell, adding shards, and giving up or retiring a cell. Each can be repeated after a failure.
 
 use std::collections::BTreeSet;
 
 use concordat_proto::{
     catalogue::MAIN_CELL,
     ordering::v1::{
-        AddShardsRequest, Catalogue, CellMember, Command, GiveUpCellRequest, command, outcome::Outcome,
+        AddShardsRequest, Catalogue, CellMember, Command, GiveUpCellRequest, RetireCellRequest, command,
+        outcome::Outcome,
     },
     raft::v1::{AddLearner, Voters, administer_request::Change},
 };
@@ -23,7 +24,7 @@ use crate::{
     },
     consensus::propose,
     error::ApiError,
-    feature_level::{self, CELLS},
+    feature_level::{self, CELLS, MOVES},
     limits::{self, ADMIN_TIMEOUT},
     node::Node,
     raft::{shard::Shard, wire::node_out},
@@ -58,15 +59,20 @@ pub(super) async fn update(
 /// The part of the directory's leader in [`update`].
 pub(crate) async fn store(node: &Node, directory: &Shard, next: Catalogue) -> Result<Answer, ApiError> {
     feature_level::raise(node, directory).await;
-    if !feature_level::is_active(directory, CELLS) {
+    let (needed, feature) = if rules::needs_moves(&next) {
+        (MOVES, "moving shards and retiring cells")
+    } else {
+        (CELLS, "regions")
+    };
+    if !feature_level::is_active(directory, needed) {
         let level =
             |id: &NodeId| if *id == node.identity.node_id { node.rules } else { node.reach.rules(*id) };
-        let older: Vec<NodeId> = node.nodes().into_keys().filter(|id| level(id) < CELLS).collect();
+        let older: Vec<NodeId> = node.nodes().into_keys().filter(|id| level(id) < needed).collect();
         if older.is_empty() {
             return Ok(Answer::NotLeader);
         }
         return Err(ApiError::Precondition(format!(
-            "the nodes {older:?} are too old for regions, or do not respond: upgrade or start them first"
+            "the nodes {older:?} are too old for {feature}, or do not respond: upgrade or start them first"
         )));
     }
     let mut older = node.reach.older_gateways(node.timing.alive_within());
@@ -214,9 +220,27 @@ pub(crate) async fn give_up(node: &Node, request: GiveUpCellRequest) -> Result<(
         }
     };
     update(node, rule).await?;
-    for (id, _) in node.nodes().iter().filter(|(_, info)| cell_of(node, info).is_none()) {
-        administer(node, DIRECTORY, Change::Remove(*id), ADMIN_TIMEOUT).await?;
-    }
+    remove_former_nodes(node).await?;
     tracing::warn!(cell, "gave up a cell");
+    Ok(())
+}
+
+/// Takes a cell and its nodes out of the cluster.
+pub(crate) async fn retire(node: &Node, request: RetireCellRequest) -> Result<(), ApiError> {
+    let cell = parse_cell(&request.cell)?;
+    update(node, |catalogue| rules::retire(catalogue, cell.as_str(), &request.lost_shards)).await?;
+    remove_former_nodes(node).await?;
+    tracing::warn!(%cell, lost_shards = ?request.lost_shards, "retired a cell");
+    Ok(())
+}
+
+/// Removes the nodes of ended generations from the directory. This node comes last, because it can do nothing afterwards.
+async fn remove_former_nodes(node: &Node) -> Result<(), ApiError> {
+    let former = node.nodes().into_iter().filter(|(_, info)| cell_of(node, info).is_none());
+    let mut former: Vec<NodeId> = former.map(|(id, _)| id).collect();
+    former.sort_by_key(|id| *id == node.identity.node_id);
+    for id in former {
+        administer(node, DIRECTORY, Change::Remove(id), ADMIN_TIMEOUT).await?;
+    }
     Ok(())
 }

@@ -19,7 +19,7 @@ use concordat_proto::{
     catalogue::MAIN_CELL,
     ordering::v1::{Catalogue, CellMember, CellShard, RemoteShard},
 };
-use service_kit::clock::ticker;
+use service_kit::{clock::ticker, metrics::GaugeSet};
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -58,11 +58,11 @@ impl Cells {
 /// Follows the catalogue until `stop`.
 pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
     let (mut ticks, mut changes) = (ticker(limits::CATALOGUE_INTERVAL), node.hub.restrictions());
-    let complaints = Complaints::default();
+    let (complaints, mut gauges) = (Complaints::default(), GaugeSet::default());
     let follow = async {
         loop {
             tokio::select! {
-                _ = ticks.tick() => record_metrics(&node),
+                _ = ticks.tick() => record_metrics(&node, &mut gauges),
                 _ = changes.changed() => {}
             }
             if let Err(error) = refresh(&node).await {
@@ -177,13 +177,14 @@ pub(crate) fn observe(node: &Node, shard: ShardId) -> RemoteShard {
     RemoteShard { shard, leader_node_id: proof.map_or(0, |proof| proof.leader), has_quorum }
 }
 
-fn record_metrics(node: &Node) {
+fn record_metrics(node: &Node, gauges: &mut GaugeSet) {
     let Some(catalogue) = node.catalogue() else { return };
     node.metrics.own_cell(node.config.cell.as_str());
     let mut cells = BTreeMap::new();
-    for CellShard { shard, cell, .. } in &catalogue.shards {
-        node.metrics.shard_of_cell(*shard, cell);
+    for CellShard { shard, cell, .. } in catalogue.live_shards() {
         *cells.entry(cell).or_insert(true) &= observe(node, *shard).has_quorum;
     }
-    cells.into_iter().for_each(|(cell, has_quorum)| node.metrics.cell_quorum(cell, has_quorum));
+    let shards = catalogue.live_shards().map(|of| (node.metrics.shard_of_cell(of.shard, &of.cell), 1.0));
+    let cells = cells.into_iter().map(|(cell, has)| (node.metrics.cell_quorum(cell), f64::from(has)));
+    gauges.replace(shards.chain(cells));
 }

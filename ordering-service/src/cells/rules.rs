@@ -1,7 +1,8 @@
 //! The rules for changing the catalogue. They are pure, and applying one twice is the same as applying it once.
 //!
 //! Invariants:
-//! - A shard keeps its number, its tag and its cell, and no two shards share a tag.
+//! - A shard keeps its number and its tag, and no two shards share a tag.
+//! - A shard is lost only if its cell was given up and the operator names it. It then stays lost.
 //! - A shard's first voters change only if its cell was given up, so each generation forms a shard at most once.
 //! - Only disks of a cell's current generation belong to the cell.
 
@@ -60,7 +61,7 @@ pub(crate) fn admit(
     let CellMember { node_id, cell: name, .. } = member;
     if member.generation != catalogue.generation(name) {
         return Err(format!(
-            "node {node_id} has data from before cell {name} was given up: start it with an empty data directory"
+            "node {node_id} has data from before cell {name} was given up or retired: start it with an empty data directory"
         ));
     }
     if cell_of(catalogue, &member.disk_id) == Some(name) {
@@ -73,6 +74,11 @@ pub(crate) fn admit(
             return Err(format!(
                 "node {node_id} was restored from a backup, but cell {name} is in service: if the cell is lost, run `admin give-up-cell \
                  {name}`; otherwise start the node with an empty data directory"
+            ));
+        }
+        (CellState::Retired, Some(_)) => {
+            return Err(format!(
+                "node {node_id} was restored from a backup, but cell {name} was retired: start the node with an empty data directory"
             ));
         }
         (CellState::AwaitsRestore, None) if !shards.is_empty() => {
@@ -143,14 +149,59 @@ pub(crate) fn give_up(catalogue: &mut Catalogue, name: &str, has_backup: bool) -
             "cell {MAIN_CELL} votes in the directory, and cannot be given up: if it is lost, use `restore --directory-from`"
         ));
     }
-    let (known, next_version) = (names(catalogue), catalogue.version + 1);
-    let cell = catalogue.cells.iter_mut().find(|cell| cell.name == name);
-    let cell = cell.ok_or_else(|| format!("there is no cell {name}: the cluster has {known}"))?;
-    if cell.state() == CellState::Unspecified {
-        cell.generation = next_version;
+    let next_version = catalogue.version + 1;
+    let cell = cell_mut(catalogue, name)?;
+    match cell.state() {
+        CellState::Retired => return Ok(()),
+        CellState::Unspecified => cell.generation = next_version,
+        CellState::AwaitsRestore | CellState::AwaitsNode => {}
     }
     cell.set_state(if has_backup { CellState::AwaitsRestore } else { CellState::AwaitsNode });
+    catalogue.shards.iter_mut().filter(|shard| shard.cell == name).for_each(|shard| shard.generation = None);
     Ok(())
+}
+
+/// Takes a cell out of the cluster. `lost` must be its shards, and only a cell that was given up may have any.
+pub(crate) fn retire(catalogue: &mut Catalogue, name: &str, lost: &[ShardId]) -> Result<(), Rejection> {
+    if name == MAIN_CELL {
+        return Err(format!("cell {MAIN_CELL} votes in the directory, and cannot be retired"));
+    }
+    let (shards, next_version) = (Vec::from_iter(catalogue.shards_of(name)), catalogue.version + 1);
+    let cell = cell_mut(catalogue, name)?;
+    match cell.state() {
+        CellState::Retired => return Ok(()),
+        CellState::Unspecified if !shards.is_empty() => {
+            return Err(format!(
+                "cell {name} is in service with the shards {shards:?}: move them to other cells first, with `retire-cell {name} --to CELL`"
+            ));
+        }
+        CellState::Unspecified => cell.generation = next_version,
+        CellState::AwaitsRestore | CellState::AwaitsNode if shards != lost => {
+            return Err(format!(
+                "cell {name} would lose the shards {shards:?}, but the request names {lost:?}: check `admin status`, and try again"
+            ));
+        }
+        CellState::AwaitsRestore | CellState::AwaitsNode => {}
+    }
+    cell.set_state(CellState::Retired);
+    cell.retired_generation = cell.generation;
+    let generation = Some(cell.generation);
+    for shard in catalogue.shards.iter_mut().filter(|shard| shard.cell == name) {
+        *shard = CellShard { shard: shard.shard, tag: shard.tag.clone(), generation, ..CellShard::default() };
+    }
+    Ok(())
+}
+
+pub(super) fn cell_mut<'a>(catalogue: &'a mut Catalogue, name: &str) -> Result<&'a mut Cell, Rejection> {
+    let known = names(catalogue);
+    let cell = catalogue.cells.iter_mut().find(|cell| cell.name == name);
+    cell.ok_or_else(|| format!("there is no cell {name}: the cluster has {known}"))
+}
+
+/// Whether a catalogue uses fields that need [`MOVES`](crate::feature_level::MOVES).
+pub(crate) fn needs_moves(catalogue: &Catalogue) -> bool {
+    catalogue.cells.iter().any(|cell| cell.retired_generation > 0)
+        || catalogue.shards.iter().any(|shard| shard.transfer.is_some())
 }
 
 /// Adapts a restored catalogue to a new cluster whose only node is `first`.
@@ -173,17 +224,21 @@ fn push_shard(catalogue: &mut Catalogue, cell: &str, first_voters: &[CellMember]
     while catalogue.shards.iter().any(|shard| shard.tag == tag[..]) {
         tag = u64::from_be_bytes(tag).wrapping_add(1).to_be_bytes();
     }
-    let (shard, cell) = (catalogue.data_shards() + 1, cell.to_owned());
+    // Gateways have no copies of a retired cell's shards, so they need no restart when the cell starts again.
+    let was_retired = |cell: &Cell| cell.generation > 0 && cell.generation == cell.retired_generation;
     catalogue.shards.push(CellShard {
-        shard,
-        cell,
+        shard: catalogue.data_shards() + 1,
+        cell: cell.to_owned(),
         tag: tag.to_vec().into(),
         first_voters: first_voters.to_vec(),
+        generation: catalogue.cell(cell).is_some_and(was_retired).then_some(0),
+        ..CellShard::default()
     });
 }
 
 fn names(catalogue: &Catalogue) -> String {
-    catalogue.cells.iter().map(|cell| cell.name.as_str()).collect::<Vec<_>>().join(", ")
+    let current = catalogue.cells.iter().filter(|cell| cell.state() != CellState::Retired);
+    current.map(|cell| cell.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

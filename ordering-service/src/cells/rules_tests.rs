@@ -21,6 +21,7 @@ enum Step {
     JoinRestored(u8, &'static str),
     AddShards(&'static str, u32),
     GiveUp(&'static str, bool),
+    Retire(&'static str),
 }
 
 fn members(catalogue: &Catalogue, cell: &str) -> Vec<CellMember> {
@@ -48,6 +49,7 @@ fn apply(catalogue: &Catalogue, step: Step) -> Result<Catalogue, Rejection> {
             add_shards(&mut next, cell, total, &members(catalogue, cell), &same_tag)
         }
         Step::GiveUp(cell, has_backup) => give_up(&mut next, cell, has_backup),
+        Step::Retire(cell) => retire(&mut next, cell, &Vec::from_iter(catalogue.shards_of(cell))),
     }?;
     next.version += u64::from(next != *catalogue);
     Ok(next)
@@ -63,8 +65,11 @@ fn check(before: &Catalogue, after: &Catalogue, step: Step) {
     );
     for old in &before.shards {
         let new = after.shard(old.shard).unwrap();
-        assert_eq!(new.cell, old.cell);
-        let was_given_up = before.cell(&old.cell).unwrap().state() != CellState::Unspecified;
+        let was_given_up = before.cell(&old.cell).is_some_and(|cell| cell.state() != CellState::Unspecified);
+        assert!(new.cell == old.cell || (new.is_lost() && was_given_up), "{step:?}");
+        let is_rewound = after.generation(&old.cell) > before.generation(&old.cell);
+        let generation = if is_rewound { after.version } else { before.shard_generation(old.shard) };
+        assert_eq!(after.shard_generation(old.shard), generation, "{step:?}");
         assert!(new.first_voters == old.first_voters || was_given_up, "{step:?} forms a shard twice");
     }
     for cell in after.cells.iter().filter(|cell| cell.name != MAIN_CELL) {
@@ -100,7 +105,7 @@ fn every_sequence_of_five_changes_keeps_the_invariants() {
             Step::JoinRestored(first + 2, cell),
         ]);
         steps.extend([Step::AddShards(cell, 1), Step::AddShards(cell, 2)]);
-        steps.extend([Step::GiveUp(cell, true), Step::GiveUp(cell, false)]);
+        steps.extend([Step::GiveUp(cell, true), Step::GiveUp(cell, false), Step::Retire(cell)]);
     }
     assert!(search(&initial(2, &same_tag), &steps, 5) > 10_000);
 }
@@ -111,13 +116,17 @@ fn after(steps: &[Step]) -> Result<Catalogue, Rejection> {
 
 #[test]
 fn a_wrong_step_is_rejected_with_its_remedy() {
-    use Step::{AddShards, GiveUp, Join, JoinRestored};
+    use Step::{AddShards, GiveUp, Join, JoinRestored, Retire};
     let (eu, shards, lost) = (Join(1, "eu/1"), AddShards("eu/1", 2), GiveUp("eu/1", true));
     for (steps, remedy) in [
         (&[shards][..], "--join"),
         (&[eu, AddShards("eu/1", 63)], "lower --total"),
         (&[lost], "the cluster has main/1"),
         (&[GiveUp(MAIN_CELL, true)], "--directory-from"),
+        (&[Retire(MAIN_CELL)], "cannot be retired"),
+        (&[eu, shards, Retire("eu/1")], "--to CELL"),
+        (&[eu, Retire("eu/1"), eu], "empty data directory"),
+        (&[eu, shards, lost, Retire("eu/1"), JoinRestored(2, "eu/1")], "was retired"),
         (&[eu, shards, JoinRestored(2, "eu/1")], "give-up-cell eu/1"),
         (&[eu, shards, lost, Join(2, "eu/1")], "restore --cluster-id"),
         (&[eu, shards, lost, JoinRestored(2, "eu/1"), eu], "empty data directory"),
@@ -153,4 +162,15 @@ fn a_new_cluster_gives_up_every_other_cell() {
     start_new_cluster(&mut catalogue, &first).unwrap();
     assert_eq!(cell_of(&catalogue, &[1; 16]), None);
     assert_eq!(catalogue.shard(1).unwrap().first_voters, [first]);
+}
+
+#[test]
+fn a_retired_cell_loses_only_the_named_shards_and_can_start_again() {
+    let (eu, shard) = (Step::Join(1, "eu/1"), Step::AddShards("eu/1", 1));
+    let mut catalogue = after(&[eu, shard, Step::GiveUp("eu/1", true)]).unwrap();
+    assert!(retire(&mut catalogue, "eu/1", &[]).unwrap_err().contains("[3]"));
+    let again = [Step::Retire("eu/1"), Step::Join(2, "eu/1"), shard];
+    let catalogue = again.into_iter().try_fold(catalogue, |now, step| apply(&now, step)).unwrap();
+    assert_eq!(Vec::from_iter(catalogue.live_shards().map(|shard| shard.shard)), [1, 2, 4]);
+    assert_eq!(catalogue.valid_since("eu/1"), 0, "gateways would need a restart");
 }

@@ -27,7 +27,7 @@ use super::{
     health::Health,
     members::{ask, members, statuses},
     output::{self, Output},
-    shrink, support, table,
+    retire, shrink, support, table,
 };
 
 /// How long one of several servers may take to answer.
@@ -131,6 +131,9 @@ enum Call {
     AddShards(cells::AddShards),
     /// Remove all nodes of a lost cell, so that the cell can be restored from its backup. Requires --yes.
     GiveUpCell(cells::GiveUp),
+    /// Remove a cell from the cluster. It must have no shards, or have been given up: its groups are then
+    /// lost. Without --yes, only prints the consequences.
+    RetireCell(retire::Retire),
     /// Promote learners to voters in every shard.
     Promote {
         /// Ids of the learners.
@@ -276,6 +279,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
         }
         Call::Backup(_) | Call::AddShards(_) => unreachable!("it chooses its server itself"),
         Call::GiveUpCell(args) => cells::give_up(&mut client, args).await?,
+        Call::RetireCell(args) => retire::run(&mut client, args).await?,
         Call::Status { output } => {
             let status = status(&mut client).await?;
             match output {

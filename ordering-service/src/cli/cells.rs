@@ -122,7 +122,7 @@ pub(super) fn summarize(status: &GetStatusResponse) -> Vec<CellSummary> {
             .collect(),
         shards: catalogue.shards_of(&cell.name).collect(),
         shards_without_quorum: catalogue.shards_of(&cell.name).filter(|shard| !has_quorum(shard)).collect(),
-        is_given_up: cell.state() != CellState::Unspecified,
+        is_given_up: matches!(cell.state(), CellState::AwaitsRestore | CellState::AwaitsNode),
     });
     cells.filter(|cell| !cell.nodes.is_empty() || !cell.shards.is_empty()).collect()
 }
@@ -146,7 +146,7 @@ pub(super) fn write_table(text: &mut String, cells: &[CellSummary]) {
     let _ = writeln!(text);
 }
 
-fn list(numbers: &[impl ToString]) -> String {
+pub(super) fn list(numbers: &[impl ToString]) -> String {
     if numbers.is_empty() {
         "-".into()
     } else {

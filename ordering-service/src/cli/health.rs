@@ -95,7 +95,7 @@ fn judge_cell(cell: &mut CellSummary, shards: &[ShardHealth], problems: &mut Vec
         |node: &u64| name != MAIN_CELL || shards.first().is_some_and(|first| first.voters.contains(node));
     let voters: BTreeSet<u64> = cell.nodes.iter().copied().filter(votes).collect();
     if cell.is_given_up {
-        problems.push(format!("cell {name}: it was given up: restore it with `restore --cluster-id`"));
+        problems.push(format!("cell {name}: it was given up: restore it with `restore --cluster-id`, or run `admin retire-cell {name}`"));
     } else if total == 0 {
         problems
             .push(format!("cell {name}: it has no shards: run `admin add-shards --cell {name} --total 4`"));

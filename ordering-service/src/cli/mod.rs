@@ -13,6 +13,7 @@ mod probe;
 mod progress;
 mod recover;
 mod restore;
+mod retire;
 mod serve;
 mod shrink;
 mod support;

@@ -28,9 +28,7 @@ impl Store {
         let (valid_as_of, catalogue) = row.split_first_chunk().ok_or_else(damaged)?;
         let (valid_as_of, catalogue) =
             (u64::from_be_bytes(*valid_as_of), Catalogue::decode(catalogue).map_err(|_| damaged())?);
-        let is_outdated = |shard| {
-            catalogue.shard(shard).is_some_and(|shard| catalogue.generation(&shard.cell) > valid_as_of)
-        };
+        let is_outdated = |shard| catalogue.shard_generation(shard) > valid_as_of;
         let mut outdated = Vec::new();
         for id in self.groups()? {
             let rows = GroupRows::new(self.clone(), id);
