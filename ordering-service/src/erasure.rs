@@ -81,7 +81,12 @@ fn next_step(node: &Node, shard: &SharedShard) -> Result<Vec<ForgetDevice>, ApiE
     let shards = node.shards()?;
     let directory = shards.directory().reader();
     if shard.id() != DIRECTORY {
-        return Ok(directory.departures(shard.reader().last_departure()?)?);
+        let mut devices = directory.departures(shard.reader().last_departure()?)?;
+        // The shard compares this time with times of its own.
+        for device in devices.iter_mut().filter(|device| device.erased_ms > 0) {
+            device.erased_ms = node.clock.of_directory_ms(device.erased_ms).max(1);
+        }
+        return Ok(devices);
     }
     let mut through = u64::MAX;
     for id in node.live_shards() {

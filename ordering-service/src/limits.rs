@@ -251,6 +251,8 @@ pub(crate) const DATA_SHARDS_DEFAULT: u32 = 2;
 pub(crate) const NODES: usize = 32;
 /// Nodes that the catalogue lists before it drops those that have left.
 pub(crate) const CATALOGUE_MEMBERS: usize = 2 * NODES;
+/// Clusters that the catalogue remembers as the ones that this cluster was restored from.
+pub(crate) const FORMER_CLUSTERS: usize = 16;
 /// Attempts at a change of the catalogue that other changes keep overtaking.
 pub(crate) const CATALOGUE_ATTEMPTS: u32 = 8;
 /// How often a node syncs its copy of the directory, and updates the metrics of cells.

@@ -67,7 +67,7 @@ pub struct Node {
     /// Who follows which group and inbox.
     pub hub: Arc<Hub>,
     pub metrics: Arc<NodeMetrics>,
-    /// The time of day, as the cluster goes by it.
+    /// The time of day, as this node's cell goes by it.
     pub clock: Arc<Clocks>,
     pub randomness: Randomness,
     /// The newest rules that it lets hold.
@@ -164,7 +164,7 @@ impl Node {
             drain: CancellationToken::new(),
             drained: AtomicBool::new(false),
             stop: CancellationToken::new(),
-            clock: Arc::new(Clocks::new(seams.clock)),
+            clock: Arc::new(Clocks::new(seams.clock, config.cell.clone())),
             randomness: seams.randomness,
             rules: seams.rules,
             outside: seams.network,

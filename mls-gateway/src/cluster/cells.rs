@@ -174,7 +174,7 @@ mod tests {
             version,
             cells: vec![Cell { name: "eu/1".into(), generation: eu_generation, ..Cell::default() }],
             shards: (1..).zip(cells).map(shard).collect(),
-            members: Vec::new(),
+            ..Catalogue::default()
         }
     }
 

@@ -2,22 +2,25 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use concordat_proto::{
-    convert::gateway_id,
+    convert::{self, gateway_id},
     log::v1::Refused,
     ordering::v1::{
         AddLearnerRequest, AddLearnerResponse, AddShardsRequest, AddShardsResponse, BootstrapRequest,
-        BootstrapResponse, DeleteGroupRequest, DeleteGroupResponse, DrainRequest, DrainResponse,
-        ErasePersonRequest, ErasePersonResponse, EvictGatewayRequest, EvictGatewayResponse, ExamineRequest,
-        ExamineResponse, GetStatusRequest, GetStatusResponse, GiveUpCellRequest, GiveUpCellResponse,
-        ListDevicesRequest, ListDevicesResponse, ListGatewaysRequest, ListGatewaysResponse, MoveShardRequest,
-        MoveShardResponse, PromoteRequest, PromoteResponse, ReadAccountsRequest, RecordBackupRequest,
-        RecordBackupResponse, RemoveRequest, RemoveResponse, RetireCellRequest, RetireCellResponse,
-        RevokeDeviceRequest, RevokeDeviceResponse, SetLogFilterRequest, SetLogFilterResponse,
-        TransferLeaderRequest, TransferLeaderResponse, admin_server::Admin,
+        BootstrapResponse, DeleteGroupRequest, DeleteGroupResponse, DescribeGroupRequest,
+        DescribeGroupResponse, DrainRequest, DrainResponse, ErasePersonRequest, ErasePersonResponse,
+        EvictGatewayRequest, EvictGatewayResponse, ExamineRequest, ExamineResponse, GetStatusRequest,
+        GetStatusResponse, GiveUpCellRequest, GiveUpCellResponse, ListDevicesRequest, ListDevicesResponse,
+        ListGatewaysRequest, ListGatewaysResponse, MoveShardRequest, MoveShardResponse, PromoteRequest,
+        PromoteResponse, ReadAccountsRequest, RecordBackupRequest, RecordBackupResponse, RemoveRequest,
+        RemoveResponse, RetireCellRequest, RetireCellResponse, RevokeDeviceRequest, RevokeDeviceResponse,
+        SetLogFilterRequest, SetLogFilterResponse, TransferLeaderRequest, TransferLeaderResponse,
+        admin_server::Admin,
     },
     raft::v1::{Voters, administer_request::Change},
 };
+use group_log::account::Account;
 use service_kit::telemetry::{self, TelemetryError};
 use tonic::{Request, Response, Status};
 
@@ -41,6 +44,25 @@ pub(crate) struct AdminApi {
 impl AdminApi {
     pub(crate) fn new(node: Arc<Node>) -> Self {
         Self { node, recording: tokio::sync::Mutex::default() }
+    }
+
+    async fn find_group(&self, id: Bytes) -> Result<DescribeGroupResponse, ApiError> {
+        find::check_group_id(&id)?;
+        find::catch_up(&self.node, vec![id.clone()]).await?.into_iter().collect::<Result<(), _>>()?;
+        cells::require_member(&self.node)?;
+        let node = self.node.clone();
+        blocking(move || {
+            // The leader of another cell's shard checks that the group exists.
+            if let Some(shard) = find::shard_of(&node, &id)?.filter(|shard| node.shard(*shard).is_err()) {
+                return Ok(DescribeGroupResponse { shard, head: None });
+            }
+            let (shard, head) = match find::group(&node, &id)? {
+                Some((shard, head)) => (shard.id(), Some(shard.reader().log_head(&id, &head)?)),
+                None => (find::tombstone(node.shards()?, &id)?.ok_or_else(find::not_found)?.id(), None),
+            };
+            Ok(DescribeGroupResponse { shard, head })
+        })
+        .await
     }
 
     fn check_members(&self, node_ids: &[u64]) -> Result<(), ApiError> {
@@ -135,7 +157,7 @@ impl Admin for AdminApi {
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         let request = request.into_inner();
-        self.node.shards()?;
+        cells::require_member(&self.node)?;
         let (shard, last) = (request.shard, self.node.data_shards());
         if shard > last {
             return Err(bad("shard", format!("0 to {last}"), shard).into());
@@ -149,6 +171,7 @@ impl Admin for AdminApi {
         &self,
         _: Request<ListGatewaysRequest>,
     ) -> Result<Response<ListGatewaysResponse>, Status> {
+        cells::require_member(&self.node)?;
         Ok(Response::new(branches::list(&self.node).await?))
     }
 
@@ -158,6 +181,7 @@ impl Admin for AdminApi {
     ) -> Result<Response<EvictGatewayResponse>, Status> {
         let id = request.into_inner().gateway_id;
         let gateway = gateway_id("gateway_id", &id).map_err(|error| ApiError::from(Refused::from(&error)))?;
+        cells::require_member(&self.node)?;
         for shard in self.node.shards()?.data() {
             linearize(&self.node, shard).await?;
         }
@@ -174,16 +198,16 @@ impl Admin for AdminApi {
         request: Request<DeleteGroupRequest>,
     ) -> Result<Response<DeleteGroupResponse>, Status> {
         let group_id = request.into_inner().group_id;
-        find::check_group_id(&group_id).map_err(ApiError::from)?;
-        find::catch_up(&self.node, vec![group_id.clone()]).await?.into_iter().collect::<Result<(), _>>()?;
-        let (node, id) = (self.node.clone(), group_id.clone());
-        let found = blocking(move || match find::shard_of(&node, &id)? {
-            // The leader of another cell's shard checks that the group exists.
-            Some(shard) if node.shard(shard).is_err() || find::group(&node, &id)?.is_some() => Ok(shard),
-            _ => Ok(find::tombstone(node.shards()?, &id)?.ok_or_else(find::not_found)?.id()),
-        });
-        administer(&self.node, found.await?, Change::DeleteGroup(group_id), limits::ADMIN_TIMEOUT).await?;
+        let shard = self.find_group(group_id.clone()).await?.shard;
+        administer(&self.node, shard, Change::DeleteGroup(group_id), limits::ADMIN_TIMEOUT).await?;
         Ok(Response::new(DeleteGroupResponse {}))
+    }
+
+    async fn describe_group(
+        &self,
+        request: Request<DescribeGroupRequest>,
+    ) -> Result<Response<DescribeGroupResponse>, Status> {
+        Ok(Response::new(self.find_group(request.into_inner().group_id).await?))
     }
 
     async fn list_devices(
@@ -192,10 +216,13 @@ impl Admin for AdminApi {
     ) -> Result<Response<ListDevicesResponse>, Status> {
         let person = request.into_inner().person;
         let request =
-            ReadAccountsRequest { reader: person.clone(), people: vec![person], linearizable: true };
-        Ok(Response::new(ListDevicesResponse {
-            devices: super::accounts::read(&self.node, request).await?.devices,
-        }))
+            ReadAccountsRequest { reader: person.clone(), people: vec![person.clone()], linearizable: true };
+        let devices = super::accounts::read(&self.node, request).await?.devices;
+        let client =
+            convert::client_id("person", person).map_err(|error| ApiError::from(Refused::from(&error)))?;
+        let directory = self.node.shards()?.directory().reader().clone();
+        let account = blocking(move || Ok(directory.account(&client.person())?)).await?;
+        Ok(Response::new(ListDevicesResponse { devices, has_account: account != Account::default() }))
     }
 
     async fn revoke_device(

@@ -87,6 +87,7 @@ impl Peers for PeersApi {
             cell: self.node.config.cell.to_string(),
             generation: disk.generation,
             is_restored: disk.stage == Stage::Prepared,
+            origin: disk.origin.map(Into::into),
             shards: self
                 .node
                 .shards

@@ -20,8 +20,8 @@ pub use self::{
     manifest::{Manifest, ShardFile},
     partial::{discard, name_of as partial_name},
     recover::{inspect, is_made_of, recover},
-    restore::{Source, check_vacant, restore, restore_with},
-    rotation::{keep_newest, remove_abandoned, stamp},
+    restore::{Restored, Source, check_vacant, restore, restore_with},
+    rotation::{backups_in, keep_newest, remove_abandoned, stamp, superseding},
     save::save,
     serve::{BackupStream, serve},
 };

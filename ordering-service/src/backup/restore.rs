@@ -15,13 +15,14 @@ use service_kit::{
 
 use super::{BackupError, Manifest, ShardFile};
 use crate::{
-    cells::CellName,
+    cells::{CellName, restored::index_after_loss},
     cluster::bootstrap::new_cluster_id,
     limits::RESTORE_CHUNK_BYTES,
     storage::{
-        Storage, StorageError, StorageOptions, Summary,
-        cell::{DiskCell, Stage},
+        DiskIdentity, Storage, StorageError, StorageOptions, Summary,
+        cell::{DiskCell, Origin, Stage},
         folder::{occupant, replace},
+        snapshot::DirectoryFacts,
         types::Membership,
     },
     types::{DIRECTORY, NodeId, NodeInfo, ShardId},
@@ -34,6 +35,10 @@ pub struct Restored {
     /// Its only voter so far.
     pub node_id: NodeId,
     pub cell: CellName,
+    /// The cluster that was backed up.
+    pub former_cluster_id: String,
+    /// For `main/1`: the cells whose copies of the directory were not compared, and may be newer than the restored one.
+    pub uncompared_cells: Vec<CellName>,
 }
 
 /// What is restored.
@@ -45,6 +50,8 @@ pub struct Source<'a> {
     pub directories: &'a [PathBuf],
     /// For any other cell: the running cluster that it returns to.
     pub cluster_id: Option<&'a str>,
+    /// With `cluster_id`: join even if the cluster may lack revocations that the backup's copy of the directory has.
+    pub ignores_directory: bool,
 }
 
 /// A checked [`Source`].
@@ -56,22 +63,26 @@ struct Plan<'a> {
     cell: Option<CellName>,
     /// Each shard, and the backup that it is taken from.
     shards: Vec<(ShardId, &'a Path)>,
+    origin: Origin,
+    uncompared_cells: Vec<CellName>,
 }
 
 impl<'a> Plan<'a> {
-    fn of(Source { backup, directories, cluster_id }: Source<'a>) -> Result<Self, BackupError> {
+    fn of(
+        Source { backup, directories, cluster_id, ignores_directory }: Source<'a>,
+    ) -> Result<Self, BackupError> {
         let unsuitable = |message: String| Err(BackupError::Unsuitable(message));
         let whole = backup.map(|path| Ok((path, Manifest::verified(path)?)));
         let others =
             directories.iter().map(|path| Ok((path.as_path(), Manifest::with_verified_directory(path)?)));
         let all = whole.into_iter().chain(others).collect::<Result<Vec<_>, BackupError>>()?;
-        let Some((_, first)) = all.first() else {
+        let Some((first_path, first)) = all.first() else {
             return unsuitable("no backup was named: use --from".into());
         };
         let cell = if backup.is_some() { first.cell() } else { CellName::default() };
         let data = first.shards.iter().filter(|file| file.shard != DIRECTORY);
         let mut shards: Vec<_> = data.filter_map(|file| Some((file.shard, backup?))).collect();
-        match (cell.is_main(), cluster_id) {
+        let directory = match (cell.is_main(), cluster_id) {
             (true, Some(_)) => {
                 return unsuitable(format!(
                     "a backup of {cell} starts a new cluster: leave out --cluster-id"
@@ -88,11 +99,58 @@ impl<'a> Plan<'a> {
                     "cell {cell} gets the directory from its cluster: leave out --directory-from"
                 ));
             }
-            (false, Some(_)) => {}
-            (true, None) => shards.push((DIRECTORY, newest_directory(&all)?)),
+            (false, Some(_)) => *first_path,
+            (true, None) => newest_directory(&all)?,
+        };
+        let has_catalogue = all.iter().any(|(_, manifest)| manifest.cell.is_some());
+        let facts = if has_catalogue {
+            DirectoryFacts::of(chunks(directory, DIRECTORY)?)?
+        } else {
+            Default::default()
+        };
+        let catalogue = facts.catalogue.unwrap_or_default();
+        let origin = Origin {
+            cluster_id: first.cluster_id.clone(),
+            last_restriction: facts.last_restriction,
+            tags: shards
+                .iter()
+                .filter_map(|(shard, _)| Some(catalogue.shard(*shard)?.tag.to_vec()))
+                .collect(),
+            ignores_directory,
+        };
+        let mut uncompared_cells = Vec::new();
+        if cell.is_main() {
+            shards.push((DIRECTORY, directory));
+            uncompared_cells
+                .extend(catalogue.cells.iter().filter_map(|cell| cell.name.parse::<CellName>().ok()));
+            uncompared_cells.retain(|cell| !cell.is_main() && all.iter().all(|(_, of)| of.cell() != *cell));
         }
-        let cell = all.iter().any(|(_, manifest)| manifest.cell.is_some()).then_some(cell);
-        Ok(Self { cluster_id, data_shards: first.data_shards, cell, shards })
+        let cell = has_catalogue.then_some(cell);
+        Ok(Self { cluster_id, data_shards: first.data_shards, cell, shards, origin, uncompared_cells })
+    }
+
+    /// Even with `--yes`, a backup must not replace data that it cannot be a backup of.
+    fn check_replaces(&self, data_dir: &Path) -> Result<(), BackupError> {
+        // Damaged data may be replaced, and so may a restore that never joined its cluster.
+        let (Ok(Some(DiskIdentity { node_id, cluster: Some(cluster), .. })), Ok(disk)) =
+            (DiskIdentity::read(data_dir), DiskCell::read(data_dir))
+        else {
+            return Ok(());
+        };
+        let (cell, found) = (self.cell.clone().unwrap_or_default(), cluster.cluster_id);
+        // A restore of main/1 draws a cluster id, so a second attempt finds one that no backup has.
+        let is_own_cluster =
+            self.cluster_id.is_none_or(|target| target == found) || self.origin.cluster_id == found;
+        if disk.stage != Stage::Member || (disk.name == cell && is_own_cluster) {
+            return Ok(());
+        }
+        Err(BackupError::Unsuitable(format!(
+            "{} contains node {node_id} of cell {} in cluster {found}, but the backup has cell {cell} of cluster {}: check --from and \
+             --data-dir, or empty the directory if that node's data is no longer needed",
+            data_dir.display(),
+            disk.name,
+            self.origin.cluster_id
+        )))
     }
 }
 
@@ -106,7 +164,7 @@ fn newest_directory<'a>(backups: &[(&'a Path, Manifest)]) -> Result<&'a Path, Ba
                 manifest.cluster_id
             )));
         }
-        newest = newest.max((Summary::of(chunks(path, DIRECTORY)?)?.last_index, path));
+        newest = newest.max((Summary::last_index(chunks(path, DIRECTORY)?)?, path));
     }
     Ok(newest.1)
 }
@@ -144,6 +202,7 @@ pub async fn restore_with(
 ) -> Result<Restored, BackupError> {
     let plan = Plan::of(source)?;
     let unfinished = data_dir.join(UNFINISHED);
+    plan.check_replaces(data_dir)?;
     if !may_delete {
         check_vacant(data_dir)?;
     }
@@ -157,7 +216,13 @@ pub async fn restore_with(
     let restored = async {
         let cluster_id = fill(&unfinished, &plan, node_id, info, randomness).await?;
         replace(&unfinished, data_dir)?;
-        Ok(Restored { cluster_id, node_id, cell: plan.cell.clone().unwrap_or_default() })
+        Ok(Restored {
+            cluster_id,
+            node_id,
+            cell: plan.cell.clone().unwrap_or_default(),
+            former_cluster_id: plan.origin.cluster_id.clone(),
+            uncompared_cells: plan.uncompared_cells.clone(),
+        })
     };
     let restored = restored.await;
     if restored.is_err() {
@@ -187,14 +252,17 @@ async fn fill(
     let storage = Storage::open(directory, StorageOptions::new(node_id, randomness.bytes()))?;
     storage.set_cluster(&cluster_id, plan.data_shards)?;
     if let Some(name) = plan.cell.clone() {
-        storage.set_cell(DiskCell { name, generation: 0, stage: Stage::Restored })?;
+        storage.set_cell(DiskCell {
+            name,
+            generation: 0,
+            stage: Stage::Restored,
+            origin: Some(plan.origin.clone()),
+        })?;
     }
     let info = NodeInfo { disk_id: storage.marker().disk_id, ..info };
     let members = Membership::new(vec![[node_id].into()], BTreeMap::from([(node_id, info)]))
         .map_err(|error| StorageError::Invalid(error.to_string()))?;
-    // Positions in inboxes are log indexes, and clients keep them while the cluster id stays. So the log of a restored cell continues above
-    // any index that it can have reached: a shard writes far fewer than 1024 entries in a millisecond.
-    let min_index = if plan.cluster_id.is_some() { SystemClock.now_ms() << 10 } else { 0 };
+    let min_index = if plan.cluster_id.is_some() { index_after_loss(SystemClock.now_ms()) } else { 0 };
     for (shard, backup) in &plan.shards {
         storage.restore(*shard, chunks(backup, *shard)?, members.clone(), min_index).await?;
     }

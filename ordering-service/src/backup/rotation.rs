@@ -7,8 +7,8 @@ use std::{
 
 use time::{OffsetDateTime, UtcOffset};
 
-use super::{BackupError, Manifest, partial};
-use crate::cells::CellName;
+use super::{BackupError, Manifest, partial, restore::chunks};
+use crate::{cells::CellName, storage::Summary, types::DIRECTORY};
 
 /// A moment as a name: in the order of time, without characters that some file system refuses. To the second, in UTC.
 pub fn stamp(now_ms: u64) -> String {
@@ -58,6 +58,34 @@ pub fn remove_abandoned(folder: &Path) -> Result<Vec<(PathBuf, io::Result<()>)>,
         Err(error) => Some((path, Err(error))),
     };
     Ok(stamped(folder, partial::SUFFIX)?.into_iter().filter_map(remove).collect())
+}
+
+/// The complete backups in a folder, oldest first.
+pub fn backups_in(folder: &Path) -> Result<Vec<(PathBuf, Manifest)>, BackupError> {
+    let complete = |path: PathBuf| {
+        let manifest = Manifest::read(&path).ok().filter(|manifest| manifest.has_files(&path))?;
+        Some((path, manifest))
+    };
+    Ok(stamped(folder, "")?.into_iter().filter_map(complete).collect())
+}
+
+/// Finds a backup among the `earlier` ones that proves that `made` comes from a node whose cell was given up and restored. Such a node
+/// cannot know that while it is cut off. Both its directory and its data are then behind, whereas a node in service never has older data
+/// than an earlier backup, and a restored one never has an older directory.
+pub fn superseding<'a>(
+    earlier: &'a [(PathBuf, Manifest)],
+    made: &Path,
+    manifest: &Manifest,
+) -> Option<&'a Path> {
+    let index = |backup: &Path, shard| Summary::last_index(chunks(backup, shard).ok()?).ok();
+    let is_ahead =
+        |other: &Path, shard| index(made, shard).is_some_and(|own| index(other, shard) > Some(own));
+    let supersedes = |(path, other): &&(PathBuf, Manifest)| {
+        (&other.cluster_id, other.cell()) == (&manifest.cluster_id, manifest.cell())
+            && is_ahead(path, DIRECTORY)
+            && manifest.shards.iter().any(|file| file.shard != DIRECTORY && is_ahead(path, file.shard))
+    };
+    earlier.iter().rfind(supersedes).map(|(path, _)| path.as_path())
 }
 
 /// What [`keep_newest`] did.

@@ -24,11 +24,7 @@ pub type BackupStream = ReceiverStream<Result<BackupResponse, Status>>;
 
 /// Streams everything that is applied.
 pub fn serve(node: Arc<Node>) -> Result<BackupStream, ApiError> {
-    if !node.cells.is_in_service() {
-        return Err(ApiError::Precondition(
-            "this node is not in service: back up another node of its cell".into(),
-        ));
-    }
+    cells::require_member(&node)?;
     node.readable_directory()?;
     node.readable_data()?;
     let (out, parts) = mpsc::channel(limits::BACKUP_QUEUE);
@@ -58,6 +54,8 @@ async fn send_all(node: &Node, out: &mpsc::Sender<Result<BackupResponse, Status>
         caught_up => caught_up,
     };
     catch_up().await?;
+    // A node of a cell that was given up looks cut off, too, until it has pinged the directory's leader.
+    cells::require_member(node)?;
     let layout = || (node.catalogue().is_some(), cells::shards_of(node, node.config.cell.as_str()));
     let (before, cluster_id) =
         (layout(), node.identity.cluster().map(|cluster| cluster.id).unwrap_or_default());
@@ -83,6 +81,7 @@ async fn send_all(node: &Node, out: &mpsc::Sender<Result<BackupResponse, Status>
         }
     }
     cells::refresh(node).await.map_err(ApiError::from)?;
+    cells::require_member(node)?;
     if layout() != before {
         return Err(Status::aborted("shards were added during the backup: make it again"));
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     CellName, catch_up, cell_of, member, observe,
     rules::{self, Candidate, Rejection},
-    shards_of,
+    shards_of, silence,
 };
 use crate::{
     cluster::{
@@ -208,16 +208,18 @@ async fn complete_members(node: &Node, cell: &str, shards: &[ShardId]) -> Result
 pub(crate) async fn give_up(node: &Node, request: GiveUpCellRequest) -> Result<(), ApiError> {
     let cell = parse_cell(&request.cell)?;
     let cell = cell.as_str();
-    let rule = |catalogue: &mut Catalogue| {
-        rules::give_up(catalogue, cell, !request.without_backup)?;
-        // This also keeps a repeated command from giving up the cell that was restored in the meantime.
-        match nodes_of(node, cell).iter().find(|(id, ..)| responding(node).contains(id)) {
-            Some((id, ..)) => Err(format!(
-                "node {id} of cell {cell} still responds: if the cell is lost, stop all of its nodes, and try again in {} s",
-                node.timing.alive_within().as_secs_f64().ceil()
-            )),
-            None => Ok(()),
-        }
+    let members = || nodes_of(node, cell).into_iter().map(|(id, ..)| id).collect::<BTreeSet<_>>();
+    catch_up(node).await?;
+    // A wrong name fails before the wait.
+    rules::give_up(&mut current(node), cell, !request.without_backup).map_err(ApiError::Precondition)?;
+    let lost = members();
+    // This also keeps a repeated command from giving up the cell that was restored in the meantime.
+    if !lost.is_empty() {
+        silence::confirm(node, cell, &lost).await?;
+    }
+    let rule = |catalogue: &mut Catalogue| match members().difference(&lost).next() {
+        Some(id) => Err(format!("node {id} has just joined cell {cell}: check whether the cell is lost")),
+        None => rules::give_up(catalogue, cell, !request.without_backup),
     };
     update(node, rule).await?;
     remove_former_nodes(node).await?;

@@ -4,8 +4,10 @@
 
 pub(crate) mod change;
 mod name;
+pub(crate) mod origin;
 pub(crate) mod restored;
 pub(crate) mod rules;
+mod silence;
 
 use std::{
     collections::BTreeMap,
@@ -88,13 +90,18 @@ pub(crate) async fn refresh(node: &Node) -> Result<(), StartError> {
             let shard = shards.open(listed.shard).await?;
             if shard.progress().last.is_none()
                 && let Some(voters) = first_voters(listed, disk_id)
-                && let Err(error) = shard.form(voters).await
             {
-                tracing::debug!(shard = listed.shard, "another node has formed the shard first: {error}");
+                if own.generation > 0 && voters.len() == 1 {
+                    restored::form_after_loss(node, shard, voters).await?;
+                } else if let Err(error) = shard.form(voters).await {
+                    tracing::debug!(shard = listed.shard, "another node has formed the shard first: {error}");
+                }
             }
         }
         tracing::info!(version = catalogue.version, cell = %own.name, "applied the catalogue of cells");
-        node.cells.catalogue.send_replace(Some(Arc::new(catalogue)));
+        let catalogue = Arc::new(catalogue);
+        node.clock.follow(catalogue.clone());
+        node.cells.catalogue.send_replace(Some(catalogue));
     }
     node.cells.is_in_service.store(is_member && own.stage != Stage::Restored, Ordering::Relaxed);
     Ok(())
@@ -114,6 +121,20 @@ fn first_voters(shard: &CellShard, disk_id: &[u8]) -> Option<BTreeMap<NodeId, No
 pub(crate) async fn catch_up(node: &Node) -> Result<(), ApiError> {
     linearize(node, node.shards()?.directory()).await?;
     Ok(refresh(node).await?)
+}
+
+/// Fails on a node that has not joined its cell, or has heard that it is no longer a member. Its shards may look healthy, but they are
+/// not the cluster's, so an operator's command must not read or change them.
+pub(crate) fn require_member(node: &Node) -> Result<(), ApiError> {
+    let leads = node.shards()?.directory().view().leader == Some(node.identity.node_id);
+    let is_removed = !leads && node.reach.proof(DIRECTORY).is_some_and(|proof| proof.without_me);
+    if node.cells.is_in_service() && !is_removed {
+        return Ok(());
+    }
+    Err(ApiError::Precondition(format!(
+        "node {} is not in service: it has not joined yet, was removed, or its cell was given up. Use another node",
+        node.identity.node_id
+    )))
 }
 
 /// The cell of a node. `None` if that cell was given up since the node joined.
@@ -164,6 +185,7 @@ pub(crate) fn published(node: &Node) -> Option<Catalogue> {
     };
     catalogue.members = node.nodes().into_iter().filter_map(current).collect();
     catalogue.shards.iter_mut().for_each(|shard| shard.first_voters.clear());
+    catalogue.former_clusters.clear();
     Some(catalogue)
 }
 

@@ -1,6 +1,6 @@
 //! What a node does after it was restored from the backup of a cell. Its progress is stored, so a restart continues it.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -12,7 +12,7 @@ use concordat_proto::{
 use group_log::ClientId;
 use tokio::time::sleep;
 
-use super::{catch_up, change::update, member, refresh, rules};
+use super::{catch_up, change::update, member, origin, refresh, rules};
 use crate::{
     branches,
     cluster::change::administer,
@@ -20,13 +20,35 @@ use crate::{
     error::ApiError,
     eviction, feature_level, limits,
     node::{Node, blocking},
-    raft::{peer::Complaints, shard::SharedShard},
+    raft::{peer::Complaints, shard::SharedShard, shards::StartError},
     storage::{
-        ShardReader,
+        ShardReader, StorageError, Vote,
         cell::{DiskCell, Stage},
+        types::Membership,
     },
-    types::DIRECTORY,
+    types::{DIRECTORY, NodeId, NodeInfo},
 };
+
+/// A log index above any that a lost cell can have reached, because a shard writes far fewer than 1024 entries in a millisecond.
+/// Positions in inboxes are log indexes, and clients keep them for as long as the cluster id stays the same.
+pub(crate) fn index_after_loss(now_ms: u64) -> u64 {
+    now_ms << 10
+}
+
+/// Forms a shard that may have had a log before its cell was given up. This node is its only voter.
+pub(super) async fn form_after_loss(
+    node: &Node,
+    shard: &SharedShard,
+    voters: BTreeMap<NodeId, NodeInfo>,
+) -> Result<(), StartError> {
+    let members = Membership::new(vec![voters.keys().copied().collect()], voters)
+        .map_err(|error| StorageError::Invalid(error.to_string()))?;
+    // A snapshot is installed atomically, so a crash leaves the shard either formed or empty. No node has the id 0.
+    let (former_leader, index) = (Vote::new_committed(1, 0), index_after_loss(node.clock.now_ms()));
+    let snapshot = node.storage.receive_snapshot(shard.id())?.finish_empty(&former_leader, index, members)?;
+    let installed = shard.install_snapshot(former_leader, snapshot).await;
+    installed.map(drop).map_err(|error| StartError::Raft { shard: shard.id(), message: error.to_string() })
+}
 
 /// Returns when the node has left `stage`, or at once if it is in another one.
 pub(crate) async fn complete(node: &Arc<Node>, stage: Stage) {
@@ -48,7 +70,12 @@ async fn advance(node: &Arc<Node>, from: Stage) -> Result<(), ApiError> {
         Stage::Restored => prepare_shards(node).await.map(|()| Stage::Prepared)?,
         Stage::Prepared | Stage::Member => reconcile(node).await.map(|()| Stage::Member)?,
     };
-    node.storage.set_cell(DiskCell { stage, ..node.storage.cell() })?;
+    let disk = node.storage.cell();
+    node.storage.set_cell(DiskCell {
+        stage,
+        origin: disk.origin.filter(|_| stage != Stage::Member),
+        ..disk
+    })?;
     Ok(refresh(node).await?)
 }
 
@@ -56,7 +83,12 @@ async fn start_new_cluster(node: &Node) -> Result<(), ApiError> {
     let me = node.identity.node_id;
     let info = node.shards()?.node(me).ok_or(ApiError::NoCluster)?;
     let first = member(me, &info, node.config.cell.as_str(), 0);
-    update(node, |catalogue| rules::start_new_cluster(catalogue, &first)).await
+    let former = node.storage.cell().origin;
+    update(node, |catalogue| {
+        former.iter().for_each(|former| origin::record(catalogue, former));
+        rules::start_new_cluster(catalogue, &first)
+    })
+    .await
 }
 
 /// Drops what the shards remember about the world outside them, while this node is still their only voter.

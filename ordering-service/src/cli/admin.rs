@@ -6,9 +6,8 @@ use anyhow::Context;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use concordat_proto::ordering::v1::{
-    AddLearnerRequest, BootstrapRequest, DeleteGroupRequest, DrainRequest, GetStatusRequest,
-    GetStatusResponse, NodeAddress, PromoteRequest, RemoveRequest, SetLogFilterRequest,
-    TransferLeaderRequest, admin_client::AdminClient,
+    AddLearnerRequest, BootstrapRequest, DrainRequest, GetStatusRequest, GetStatusResponse, NodeAddress,
+    PromoteRequest, RemoveRequest, SetLogFilterRequest, TransferLeaderRequest, admin_client::AdminClient,
 };
 use futures::future::BoxFuture;
 use group_log::fork::GatewayId;
@@ -23,7 +22,7 @@ use tonic::{Code, Status, transport::Endpoint};
 use super::{
     backup, cells,
     first_nodes::{self, Search},
-    gateways,
+    gateways, groups,
     health::Health,
     members::{ask, members, statuses},
     output::{self, Output},
@@ -37,7 +36,7 @@ pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Args)]
 pub(super) struct Admin {
     /// API address (--listen) of any node. If several are given, the first node that responds is used;
-    /// `backup` tries each in turn.
+    /// `backup` tries each node of one cell in turn.
     #[arg(
         long,
         env = "CONCORDAT_SERVER",
@@ -129,7 +128,8 @@ enum Call {
     /// Add data shards to a cell while the cluster keeps running. A new region needs this once its nodes
     /// have joined. It is safe to repeat.
     AddShards(cells::AddShards),
-    /// Remove all nodes of a lost cell, so that the cell can be restored from its backup. Requires --yes.
+    /// Remove all nodes of a lost cell, so that the cell can be restored from its backup. Without --yes,
+    /// only lists its nodes and shards.
     GiveUpCell(cells::GiveUp),
     /// Remove a cell from the cluster. It must have no shards, or have been given up: its groups are then
     /// lost. Without --yes, only prints the consequences.
@@ -146,16 +146,9 @@ enum Call {
         #[arg(value_name = "ID")]
         node_id: u64,
     },
-    /// Remove all nodes of a site except those named by --keep, one at a time. A removal fails if the
-    /// remaining nodes could not form a quorum.
-    Shrink {
-        /// Peer address of a node to keep. Repeatable.
-        #[arg(long = "keep", required = true, value_name = "PEER_ADDR")]
-        keep: Vec<String>,
-        /// Site to shrink. Nodes of other sites are not removed.
-        #[arg(long, value_name = "NAME", default_value = "")]
-        site: String,
-    },
+    /// Remove all nodes of one cell and site except those named by --keep, one at a time. A removal fails if
+    /// the remaining nodes could not form a quorum.
+    Shrink(shrink::Shrink),
     /// List the gateways registered for DeMLS groups, with the number of groups in which each one blocks the
     /// deletion of old states.
     Gateways,
@@ -169,7 +162,8 @@ enum Call {
         #[arg(long)]
         yes: bool,
     },
-    /// Permanently delete an MLS or DeMLS group and its log, for all members. Requires --yes.
+    /// Permanently delete an MLS or DeMLS group and its log, for all members. Without --yes, only describes
+    /// the group.
     DeleteGroup {
         /// Group id, in hexadecimal.
         #[arg(value_name = "GROUP", value_parser = parse_group)]
@@ -278,7 +272,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
             );
         }
         Call::Backup(_) | Call::AddShards(_) => unreachable!("it chooses its server itself"),
-        Call::GiveUpCell(args) => cells::give_up(&mut client, args).await?,
+        Call::GiveUpCell(args) => cells::give_up(&network, &mut client, args).await?,
         Call::RetireCell(args) => retire::run(&mut client, args).await?,
         Call::Status { output } => {
             let status = status(&mut client).await?;
@@ -319,7 +313,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
             client.remove(RemoveRequest { node_id }).await.map_err(told)?;
             println!("node {node_id} is removed; stop it, and never reuse its id");
         }
-        Call::Shrink { keep, site } => shrink::run(&mut client, &keep, &site).await?,
+        Call::Shrink(args) => shrink::run(&mut client, &args).await?,
         Call::Gateways => gateways::list(&network, client).await?,
         Call::Evict { gateway, yes } => gateways::evict(&network, client, gateway, yes).await?,
         Call::Devices { person } => super::people::list(&mut client, &person).await?,
@@ -328,12 +322,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
             super::people::erase(&mut client, &person.unwrap_or_default(), yes).await?
         }
         Call::DeleteGroup { group, yes } | Call::Erase { group: Some(group), yes, .. } => {
-            anyhow::ensure!(
-                yes,
-                "nothing was deleted. Members would lose their unread messages, and the group id could not be reused: add --yes to confirm"
-            );
-            client.delete_group(DeleteGroupRequest { group_id: group }).await.map_err(told)?;
-            println!("the group is deleted");
+            groups::delete(&network, &mut client, group, yes).await?
         }
         Call::TransferLeader { shard, to } => {
             client.transfer_leader(TransferLeaderRequest { shard, to_node_id: to }).await.map_err(told)?;

@@ -10,9 +10,10 @@ use anyhow::Context;
 use clap::Args;
 use concordat_proto::catalogue::CATALOGUE_KEY;
 use concordat_proto::ordering::v1::{
-    BackupRequest, GetStatusRequest, RecordBackupRequest, admin_client::AdminClient,
+    BackupRequest, BackupResponse, GetStatusRequest, RecordBackupRequest, admin_client::AdminClient,
+    backup_response::Part,
 };
-use futures::future::BoxFuture;
+use futures::{StreamExt, future::BoxFuture};
 use service_kit::{
     channel::Channel,
     clock::{SystemClock, WallClock},
@@ -23,24 +24,29 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
-use tonic::{Code, Request};
+use tonic::{Code, Request, Status};
 
 use super::{
     admin::{STATUS_TIMEOUT, connect, told},
-    members::{ask, members},
+    backup_scope::Scope,
+    members::{ask, members, probe},
     output::Output,
     progress::Progress,
     table,
 };
 use crate::{
-    backup::{BackupError, Contents, contents, keep_newest, partial_name, remove_abandoned, save, stamp},
+    backup::{
+        BackupError, Contents, Manifest, backups_in, contents, discard, keep_newest, partial_name,
+        remove_abandoned, save, stamp, superseding,
+    },
+    cells::CellName,
     limits::{BACKUP_NAME_ATTEMPTS, BACKUP_RECEIVE_TIMEOUT},
     storage::StorageError,
 };
 
 /// Destination of a backup.
 #[derive(Debug, Args)]
-#[group(required = true, multiple = true)]
+#[command(group = clap::ArgGroup::new("where").args(["to", "into"]).required(true).multiple(true))]
 pub(super) struct Destination {
     /// Directory to write the backup to. It must not exist yet.
     #[arg(long, value_name = "DIR")]
@@ -53,6 +59,10 @@ pub(super) struct Destination {
     /// verified.
     #[arg(long, env = "CONCORDAT_BACKUPS_KEPT", value_name = "NUMBER", requires = "into", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
+    /// With regions: the cell to back up, as REGION/NUMBER. Nodes of other cells are skipped [default: the
+    /// cell of the first --server].
+    #[arg(long, env = "CONCORDAT_BACKUP_CELL", value_name = "CELL")]
+    cell: Option<CellName>,
 }
 
 pub(super) async fn run(
@@ -72,8 +82,9 @@ pub(super) async fn run(
             }
         }
     }
+    let earlier = into.map(backups_in).transpose()?.unwrap_or_default();
     let Saved { mut client, folder, begun, contents: (manifest, shards) } = tokio::select! {
-        saved = save_from_any(network, servers, &destination) => saved?,
+        saved = save_from_any(network, servers, &destination, &earlier) => saved?,
         // Dropping the attempt deletes what it has written.
         signal = signal() => anyhow::bail!("{} received: no backup was made", signal?),
     };
@@ -114,15 +125,42 @@ async fn save_from_any(
     network: &SharedNetwork,
     servers: &[String],
     destination: &Destination,
+    earlier: &[(PathBuf, Manifest)],
 ) -> anyhow::Result<Saved> {
+    let servers: Vec<&str> = servers.iter().map(|server| server.trim()).collect();
+    // A single server decides the scope by itself.
+    let answers = if servers.len() > 1 { probe(network, &servers).await } else { vec![Err(String::new())] };
+    let probed: Vec<_> = servers.iter().copied().zip(answers.iter().map(|of| of.clone().ok())).collect();
+    let manifests: Vec<&Manifest> = earlier.iter().map(|(_, manifest)| manifest).collect();
+    let scope = Scope::of(destination.cell.as_ref(), &probed, &manifests)?;
     let mut failures = Vec::new();
-    for (tried, server) in (1..).zip(servers.iter().map(|server| server.trim())) {
-        let why = match save_from(connect(network, server).await?, server, destination).await {
-            Ok(saved) => return Ok(saved),
+    for (tried, (server, answer)) in (1..).zip(servers.iter().zip(answers)) {
+        let is_fit = match answer {
+            Ok(status) => scope.check_server(&status),
+            // A slow node may still give its backup, provided that its cell can be checked.
+            Err(why) if tried > 1 && !scope.is_known() => Err(why),
+            Err(_) => Ok(()),
+        };
+        let saved = match is_fit {
+            Ok(()) => save_from(connect(network, server).await?, server, destination, &scope).await,
+            Err(why) => Err(BackupError::Unsuitable(why)),
+        };
+        let why = match saved {
+            Ok(saved) => match superseding(earlier, &saved.folder, &saved.contents.0) {
+                None => return Ok(saved),
+                Some(newer) => {
+                    discard(&saved.folder)?;
+                    anyhow::anyhow!(
+                        "its data is older than the backup {}, so its cell was given up and restored: stop this node",
+                        newer.display()
+                    )
+                }
+            },
             Err(BackupError::Node(status)) => told(status),
             Err(
                 error @ (BackupError::Silent(_)
                 | BackupError::Damaged(_)
+                | BackupError::Unsuitable(_)
                 | BackupError::Storage(StorageError::BadSnapshot(_))),
             ) => error.into(),
             // No other node can help with what is wrong on this machine.
@@ -140,6 +178,7 @@ async fn save_from(
     mut client: AdminClient<Channel>,
     server: &str,
     destination: &Destination,
+    scope: &Scope,
 ) -> Result<Saved, BackupError> {
     let mut attempts = 1;
     loop {
@@ -148,7 +187,13 @@ async fn save_from(
         let _progress = Progress::start(format!("backing up {server}"), Some(partial_name(&folder)));
         let mut request = Request::new(BackupRequest {});
         request.metadata_mut().insert(CATALOGUE_KEY, u64::MAX.into());
-        let call = async { Ok(client.backup(request).await?.into_inner()) };
+        let in_scope = |part: Result<BackupResponse, Status>| {
+            if let Ok(BackupResponse { part: Some(Part::Head(head)) }) = &part {
+                scope.check_head(head).map_err(Status::failed_precondition)?;
+            }
+            part
+        };
+        let call = async { Ok(client.backup(request).await?.into_inner().map(in_scope)) };
         match save(call, &folder).await {
             // Another run began in the same second.
             Err(BackupError::Exists(_)) if destination.to.is_none() && attempts < BACKUP_NAME_ATTEMPTS => {

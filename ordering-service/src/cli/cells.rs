@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::{
-    admin::{connect_to_any, told},
+    admin::{connect_to_any, status, told},
+    members::{members, probe},
     progress::Progress,
     table::write_rows,
 };
@@ -78,8 +79,37 @@ pub(super) async fn add_shards(
     Ok(())
 }
 
-pub(super) async fn give_up(client: &mut AdminClient<Channel>, args: GiveUp) -> anyhow::Result<()> {
+pub(super) async fn give_up(
+    network: &SharedNetwork,
+    client: &mut AdminClient<Channel>,
+    args: GiveUp,
+) -> anyhow::Result<()> {
     let GiveUp { cell, without_backup, yes } = args;
+    let _progress = Progress::start(format!("checking that cell {cell} is lost"), None);
+    let through = status(client).await?;
+    // The node rejects main/1 and unknown cells with their own remedies.
+    let found = summarize(&through).into_iter().find(|found| found.name == cell.as_str() && !cell.is_main());
+    if let Some(CellSummary { nodes, shards, .. }) = found {
+        println!("cell {cell} of cluster {} has the shards {}", through.cluster_id, list(&shards));
+        let mut members = members(&through);
+        members.retain(|id, _| nodes.contains(id));
+        let addresses: Vec<&str> = members.values().map(|node| node.address.as_str()).collect();
+        // The operator may reach a cell that is cut off from all other nodes, and still serves its region.
+        let mut alive = None;
+        for (node, answer) in members.values().zip(probe(network, &addresses).await) {
+            let responds =
+                answer.is_ok_and(|of| of.node_id == node.node_id && of.cluster_id == through.cluster_id);
+            let state = if responds { "RESPONDS" } else { "does not respond" };
+            println!("node {} at {} {state}", node.node_id, node.address);
+            alive = alive.or(responds.then_some(node.node_id));
+        }
+        if let Some(id) = alive {
+            anyhow::bail!(
+                "nothing was changed, because node {id} of cell {cell} still responds: if the cell is lost, stop all of its nodes, and \
+                 run this with --yes"
+            );
+        }
+    }
     let lost = if without_backup {
         "all of its groups"
     } else {

@@ -12,6 +12,7 @@ use service_kit::{channel::Channel, clock::SystemClock, net::SharedNetwork};
 
 use super::{
     admin::{connect_to_any, status, told},
+    members::addresses_in,
     table::{self, hex},
 };
 
@@ -53,10 +54,9 @@ pub(super) async fn evict(
 /// A cell that does not answer is left out with a warning, so that a cut-off region can still be administered.
 async fn one_per_cell(network: &SharedNetwork, mut client: Client) -> anyhow::Result<Vec<Client>> {
     let status = status(&mut client).await?;
-    let (catalogue, mut clients) = (status.catalogue.unwrap_or_default(), vec![client]);
-    for cell in catalogue.cells.iter().filter(|cell| cell.name != status.cell) {
-        let nodes = catalogue.members.iter().filter(|node| node.cell == cell.name);
-        let addresses: Vec<String> = nodes.map(|node| node.address.clone()).collect();
+    let (cells, mut clients) = (status.catalogue.iter().flat_map(|all| &all.cells), vec![client]);
+    for cell in cells.filter(|cell| cell.name != status.cell) {
+        let addresses = addresses_in(&status, &cell.name);
         if addresses.is_empty() {
             continue;
         }

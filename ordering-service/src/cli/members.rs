@@ -2,15 +2,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use concordat_proto::ordering::v1::{
-    GetStatusRequest, GetStatusResponse, NodeAddress, admin_client::AdminClient,
+use concordat_proto::{
+    catalogue::MAIN_CELL,
+    ordering::v1::{GetStatusRequest, GetStatusResponse, NodeAddress, admin_client::AdminClient},
 };
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use service_kit::{channel::Channel, net::SharedNetwork};
 use tokio::{task::JoinSet, time::timeout};
 use tonic::Status;
 
-use super::admin::{connect, told};
+use super::admin::{STATUS_TIMEOUT, connect, status, told};
 
 /// How long one member may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,6 +48,38 @@ pub(super) async fn ask<T: Send + 'static>(
         });
     }
     asked.join_all().await.into_iter().collect()
+}
+
+/// The status of the node at each address, in the same order. Waits only briefly for those that do not respond.
+pub(super) async fn probe(
+    network: &SharedNetwork,
+    addresses: &[&str],
+) -> Vec<Result<GetStatusResponse, String>> {
+    let one = async |address: &str| match timeout(STATUS_TIMEOUT, async {
+        status(&mut connect(network, address).await?).await
+    })
+    .await
+    {
+        Ok(answer) => answer.map_err(|error| format!("{error:#}")),
+        Err(_) => Err(format!("no answer within {STATUS_TIMEOUT:?}")),
+    };
+    let mut probes = Vec::new();
+    for address in addresses {
+        probes.push(one(address));
+    }
+    join_all(probes).await
+}
+
+/// The cell of a member, as far as this status knows.
+pub(super) fn cell_of(status: &GetStatusResponse, node_id: u64) -> Option<&str> {
+    let Some(catalogue) = &status.catalogue else { return Some(MAIN_CELL) };
+    catalogue.members.iter().find(|member| member.node_id == node_id).map(|member| member.cell.as_str())
+}
+
+/// The API addresses of a cell's nodes.
+pub(super) fn addresses_in(status: &GetStatusResponse, cell: &str) -> Vec<String> {
+    let members = status.catalogue.iter().flat_map(|catalogue| &catalogue.members);
+    members.filter(|member| member.cell == cell).map(|member| member.address.clone()).collect()
 }
 
 /// What every member says of itself. A node that belongs to no cluster speaks for itself alone.

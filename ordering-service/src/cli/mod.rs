@@ -2,9 +2,11 @@
 
 mod admin;
 mod backup;
+mod backup_scope;
 mod cells;
 mod first_nodes;
 mod gateways;
+mod groups;
 mod health;
 mod members;
 mod output;

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use concordat_proto::{
     log::v1::Device,
-    ordering::v1::{ErasePersonRequest, ListDevicesRequest, RevokeDeviceRequest, admin_client::AdminClient},
+    ordering::v1::{
+        ErasePersonRequest, ListDevicesRequest, ListDevicesResponse, RevokeDeviceRequest,
+        admin_client::AdminClient,
+    },
 };
 use group_log::person::person_of;
 use service_kit::{
@@ -15,23 +18,22 @@ use super::admin::told;
 
 type Admin = AdminClient<Channel>;
 
-async fn devices(client: &mut Admin, person: &[u8]) -> anyhow::Result<Vec<Device>> {
-    let request = ListDevicesRequest { person: Bytes::copy_from_slice(person) };
-    Ok(client.list_devices(request).await.map_err(told)?.into_inner().devices)
-}
+const CHECK_THE_ID: &str = "check that the id matches the one in their tokens";
 
-/// Fails for an id that nobody has: it is more likely misspelt than erased.
-async fn known_devices(client: &mut Admin, person: &str) -> anyhow::Result<Vec<Device>> {
-    let devices = devices(client, person.as_bytes()).await?;
-    anyhow::ensure!(
-        !devices.is_empty(),
-        "this person has no known devices: check that the id matches the one in their tokens"
-    );
-    Ok(devices)
+async fn devices(client: &mut Admin, person: &[u8]) -> anyhow::Result<ListDevicesResponse> {
+    let request = ListDevicesRequest { person: Bytes::copy_from_slice(person) };
+    Ok(client.list_devices(request).await.map_err(told)?.into_inner())
 }
 
 pub(super) async fn list(client: &mut Admin, person: &str) -> anyhow::Result<()> {
-    let devices = known_devices(client, person).await?;
+    let ListDevicesResponse { devices, has_account } = devices(client, person.as_bytes()).await?;
+    let why = if has_account { "all of them were revoked or erased" } else { CHECK_THE_ID };
+    anyhow::ensure!(!devices.is_empty(), "this person has no known devices: {why}");
+    print(devices);
+    Ok(())
+}
+
+fn print(devices: Vec<Device>) {
     let now = SystemClock.now_ms() / 1000;
     for Device { client_id, seen_at } in devices {
         let seen = if seen_at == 0 {
@@ -41,11 +43,10 @@ pub(super) async fn list(client: &mut Admin, person: &str) -> anyhow::Result<()>
         };
         println!("{}{seen}", String::from_utf8_lossy(&client_id).escape_debug());
     }
-    Ok(())
 }
 
 pub(super) async fn revoke(client: &mut Admin, device: &str) -> anyhow::Result<()> {
-    let listed = devices(client, person_of(device.as_bytes())).await?;
+    let listed = devices(client, person_of(device.as_bytes())).await?.devices;
     anyhow::ensure!(
         listed.iter().any(|listed| listed.client_id == device),
         "no such device is listed: see `devices PERSON`"
@@ -60,10 +61,14 @@ pub(super) async fn erase(client: &mut Admin, person: &str, yes: bool) -> anyhow
         person_of(person.as_bytes()) == person.as_bytes(),
         "that is a device id: use `revoke` for a device, or specify the person's id"
     );
-    let count = known_devices(client, person).await?.len();
+    let ListDevicesResponse { devices, has_account } = devices(client, person.as_bytes()).await?;
+    // An account outlives its last device, with its block list and its records.
+    anyhow::ensure!(has_account || !devices.is_empty(), "this person has no known devices: {CHECK_THE_ID}");
+    let count = devices.len();
+    print(devices);
     anyhow::ensure!(
         yes,
-        "nothing was erased. This person's {count} devices would be revoked, and their groups would remove them: add --yes to confirm"
+        "nothing was erased. This person's {count} devices would be revoked, their account would be deleted, and their groups would remove them: add --yes to confirm"
     );
     client.erase_person(ErasePersonRequest { person: person.to_owned().into() }).await.map_err(told)?;
     println!("the person is erased, with {count} devices");

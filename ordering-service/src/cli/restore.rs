@@ -9,6 +9,7 @@ use service_kit::{rng::Randomness, settings::check_address};
 use super::progress::Progress;
 use crate::{
     backup::{Source, restore_with},
+    cells::CellName,
     server::drawn_node_id,
     types::NodeInfo,
 };
@@ -38,6 +39,10 @@ pub(super) struct NewNode {
     /// returns to, as shown by `admin status`.
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     cluster_id: Option<String>,
+    /// With --cluster-id: let the cell return although its backup knows revocations or erasures that the
+    /// cluster lacks. You have to repeat them.
+    #[arg(long, requires = "cluster_id")]
+    ignore_directory: bool,
     /// Id of the new node. With --cluster-id it must never have been used, and defaults to a random one
     /// [default: 1].
     #[arg(long, env = "CONCORDAT_NODE_ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -52,7 +57,7 @@ pub(super) struct NewNode {
     #[arg(long, env = "CONCORDAT_SITE", value_name = "NAME", default_value = "")]
     site: String,
     /// Replace existing node data in the data directory. The old data is deleted only after the restore is
-    /// complete.
+    /// complete. The data of another cell is never replaced.
     #[arg(long)]
     pub(super) yes: bool,
 }
@@ -86,14 +91,29 @@ pub(super) async fn restore_to(
 ) -> anyhow::Result<()> {
     let what = backup.map_or_else(|| "the directory".to_owned(), |backup| backup.display().to_string());
     let _progress = Progress::start(format!("restoring {what}"), None);
-    let (source, randomness) =
-        (Source { backup, directories, cluster_id: node.cluster_id.as_deref() }, Randomness::from_os());
+    let (cluster_id, randomness) = (node.cluster_id.as_deref(), Randomness::from_os());
+    let source = Source { backup, directories, cluster_id, ignores_directory: node.ignore_directory };
     let node_id = node
         .node_id
         .unwrap_or_else(|| if source.cluster_id.is_some() { drawn_node_id(&randomness) } else { 1 });
     let restored = restore_with(source, data_dir, node.yes, node_id, node.info()?, &randomness).await;
     let restored = restored.with_context(|| format!("nothing was restored to {}", data_dir.display()))?;
     let (data_dir, cluster_id, cell) = (data_dir.display(), restored.cluster_id, restored.cell);
+    if !restored.uncompared_cells.is_empty() {
+        let cells: Vec<&str> = restored.uncompared_cells.iter().map(CellName::as_str).collect();
+        eprintln!(
+            "warning: {} may have a newer copy of the directory, with revocations and blocks that this node lacks. If a disk or a backup \
+             survives there, restore again with --yes and --directory-from before you start this node",
+            cells.join(", ")
+        );
+    }
+    if !cell.is_main() && restored.former_cluster_id != cluster_id {
+        eprintln!(
+            "warning: this is a backup of cluster {}. The node is admitted only if cluster {cluster_id} was restored from that one; \
+             otherwise its log says why not",
+            restored.former_cluster_id
+        );
+    }
     if cell.is_main() {
         println!(
             "{data_dir} now contains node {node_id} of the new cluster {cluster_id}: start it, then start the other nodes with empty \

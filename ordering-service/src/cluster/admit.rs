@@ -17,7 +17,7 @@ use super::{
     Found, bad, change::administer, check_address, identify, in_every_shard, join, node_info, remove,
 };
 use crate::{
-    cells::{self, rules::Candidate},
+    cells::{self, CellName, origin, rules::Candidate},
     config::Join,
     consensus::linearize,
     error::ApiError,
@@ -65,10 +65,18 @@ pub async fn admit(node: &Node, request: AdmitRequest) -> Result<(), ApiError> {
         }
     }
     // Members that have not got everything yet go on; whoever holds the cluster's data and is no member was taken out.
-    if !wanted && shards.node(node_id).is_none() {
+    let lost = shards
+        .nodes()
+        .into_iter()
+        .find(|(id, known)| *id != node_id && known.peer_address == asking.peer_address);
+    if shards.node(node_id).is_none() {
         let found = identify(node, node_id, &asking.peer_address).await?;
+        let replaced = lost.as_ref().and_then(|(_, member)| cells::cell_of(node, member));
+        check_intended(node_id, &found.cell, &node.config.cell, replaced.as_deref())
+            .map_err(ApiError::Precondition)?;
         check_cell(node, &found, &asking)?;
-        if found.about.formed
+        if !wanted
+            && found.about.formed
             && !found.about.is_restored
             && node.identity.cluster().is_some_and(|own| own.id == found.about.cluster_id)
         {
@@ -78,10 +86,6 @@ pub async fn admit(node: &Node, request: AdmitRequest) -> Result<(), ApiError> {
             )));
         }
     }
-    let lost = shards
-        .nodes()
-        .into_iter()
-        .find(|(id, known)| *id != node_id && known.peer_address == asking.peer_address);
     if let Some((lost, member)) = lost {
         cells::cell_of(node, &member).map_or(Ok(()), |cell| cells::change::require_quorum(node, &cell))?;
         tracing::warn!(
@@ -95,6 +99,27 @@ pub async fn admit(node: &Node, request: AdmitRequest) -> Result<(), ApiError> {
     in_every_shard(node, &member, Change::Promote(Voters { node_ids: vec![node_id] })).await?;
     tracing::info!(node = node_id, "admitted a voter");
     Ok(())
+}
+
+/// Catches a forgotten or mistyped `--region`, which would copy a cell's groups to another region. `asked` is the cell of the node that
+/// serves the request, and `replaced` that of the member whose address the new node has.
+fn check_intended(
+    node_id: NodeId,
+    cell: &CellName,
+    asked: &CellName,
+    replaced: Option<&str>,
+) -> Result<(), String> {
+    match replaced {
+        Some(replaced) if replaced != cell.as_str() => Err(format!(
+            "node {node_id} is configured for cell {cell}, but has the address of a member of cell {replaced}: correct --region and \
+             --cell, or run `admin remove` for that member first"
+        )),
+        None if cell.is_main() && !asked.is_main() => Err(format!(
+            "node {node_id} would join {cell}, but has asked a node of cell {asked}: set --region and --cell, or name a node of {cell} \
+             in --join"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Whether the member is in this node's cell, and votes in all of its shards.
@@ -133,16 +158,25 @@ async fn update_addresses(node: &Node, new: &NodeAddress, known: &NodeInfo) -> R
 fn check_cell(node: &Node, found: &Found, address: &NodeAddress) -> Result<Option<Candidate>, ApiError> {
     let Found { cell, about, disk_id } = found;
     let (node_id, cell) = (address.node_id, cell.as_str());
-    if found.cell.is_main() {
-        return Ok(None);
-    }
-    if about.timing != node.config.timing.to_string() {
+    let catalogue = node.catalogue().unwrap_or_default();
+    // The members of main/1 change their timing one at a time, before the first region joins.
+    let is_new_among_cells = catalogue.cells.len() > 1 && node.shards()?.node(node_id).is_none();
+    if (is_new_among_cells || !found.cell.is_main()) && about.timing != node.config.timing.to_string() {
         return Err(ApiError::Precondition(format!(
             "node {node_id} has the timing {:?}, but the cluster has \"{}\": set the same --timing on all nodes (wan across continents)",
             about.timing, node.config.timing
         )));
     }
-    let current = node.catalogue().map_or(0, |catalogue| catalogue.generation(cell));
+    if found.cell.is_main() {
+        return Ok(None);
+    }
+    if let Some(backup) = &about.origin {
+        let cluster = node.identity.cluster().ok_or(ApiError::NoCluster)?;
+        origin::check(&catalogue, &cluster.id, backup).map_err(|why| {
+            ApiError::Precondition(format!("node {node_id} cannot restore cell {cell}: {why}"))
+        })?;
+    }
+    let current = catalogue.generation(cell);
     let generation = if about.formed && !about.is_restored { about.generation } else { current };
     let candidate = Candidate {
         member: cells::member(node_id, &node_info(address, *disk_id), cell, generation),
@@ -261,4 +295,22 @@ pub(crate) async fn add_learner(node: &Node, request: AddLearnerRequest) -> Resu
     in_every_shard(node, &info, learner).await?;
     tracing::info!(node = node_id, "added a learner");
     Ok(info)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_joins_main_only_through_main_and_replaces_only_a_member_of_its_own_cell() {
+        let check = |cell: &str, asked: &str, replaced| {
+            check_intended(9, &cell.parse().unwrap(), &asked.parse().unwrap(), replaced).is_ok()
+        };
+        assert!(
+            check("main/1", "main/1", None) && check("eu/1", "main/1", None) && check("eu/1", "jp/1", None)
+        );
+        assert!(check("main/1", "eu/1", Some("main/1")) && check("eu/1", "main/1", Some("eu/1")));
+        assert!(!check("main/1", "eu/1", None));
+        assert!(!check("main/1", "main/1", Some("eu/1")) && !check("eu/2", "eu/1", Some("eu/1")));
+    }
 }

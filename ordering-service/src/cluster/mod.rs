@@ -59,8 +59,9 @@ fn shards_for(node: &Node, member: &NodeInfo, change: &Change) -> Vec<ShardId> {
     let data = cells::shards_of(node, &cell);
     match change {
         Change::Promote(_) if cell != MAIN_CELL => data,
-        // The directory comes last: it never rejects the removal of a learner, and other cells know the node only from there.
-        Change::Remove(_) if cell != MAIN_CELL => [data, vec![DIRECTORY]].concat(),
+        // The directory comes last, because other cells know a node only from there. They could otherwise neither reach it while it leads
+        // a data shard, nor repeat an interrupted removal.
+        Change::Remove(_) => [data, vec![DIRECTORY]].concat(),
         _ => [vec![DIRECTORY], data].concat(),
     }
 }

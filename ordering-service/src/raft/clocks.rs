@@ -4,18 +4,26 @@
 //! an entry that is seconds old look old enough to be given up. So a node asks the others for the time with its pings, and goes by the clock
 //! in the middle, its own among them. Of an even number it takes the earlier one of the two in the middle: nothing is given up too soon.
 //!
+//! Only the clocks of the node's own cell count, so that a wrong time source in one region cannot delete the entries of another. The
+//! other cells' clocks serve to find out which clocks are wrong.
+//!
 //! What the others said runs on with the monotonic clock, so it holds from the first moment when this node's own time of day jumps.
 
 use std::{
     collections::{BTreeMap, HashMap},
+    sync::Arc,
     time::Duration,
 };
 
+use concordat_proto::{catalogue::MAIN_CELL, ordering::v1::Catalogue};
 use parking_lot::Mutex;
 use service_kit::clock::SharedClock;
 use tokio::time::Instant;
 
-use crate::types::{NodeId, NodeInfo};
+use crate::{
+    cells::{CellName, rules::cell_of},
+    types::{NodeId, NodeInfo},
+};
 
 /// This node's clock, put right by those of the others. Before any of them has told its time it is this node's own.
 pub struct Clocks {
@@ -27,17 +35,21 @@ pub struct Clocks {
 /// What the clocks of the other nodes showed at `begun`, by what they last said, in milliseconds. That of a node that is away still counts.
 #[derive(Default)]
 struct Others {
+    own_cell: CellName,
+    catalogue: Option<Arc<Catalogue>>,
+    disks: BTreeMap<NodeId, [u8; 16]>,
     by_node: HashMap<NodeId, i64>,
+    /// Those of this node's cell.
     sorted: Vec<i64>,
 }
 
 impl Clocks {
     /// Only this node's clock is known.
-    pub(crate) fn new(own: SharedClock) -> Self {
-        Self { own, begun: Instant::now(), others: Mutex::default() }
+    pub(crate) fn new(own: SharedClock, own_cell: CellName) -> Self {
+        Self { own, begun: Instant::now(), others: Mutex::new(Others { own_cell, ..Others::default() }) }
     }
 
-    /// The time that the cluster goes by, in milliseconds since 1970. May jump in either direction.
+    /// The time that this node's cell goes by, in milliseconds since 1970. May jump in either direction.
     pub(crate) fn now_ms(&self) -> u64 {
         let own = self.own_ms();
         own.saturating_add_signed(self.correction(own))
@@ -48,21 +60,37 @@ impl Clocks {
         self.own.now_ms()
     }
 
-    /// How far this node's clock is ahead of the time that it goes by, in milliseconds.
+    /// How far this node's clock is ahead of the time of most cells, in milliseconds.
     pub(crate) fn own_ahead_ms(&self) -> i64 {
-        self.correction(self.own_ms()).saturating_neg()
+        let own = self.at_begin(self.own_ms());
+        own.saturating_sub(self.others.lock().cluster_time(own))
+    }
+
+    /// Converts a time that the directory has recorded to the time of this node's cell.
+    pub(crate) fn of_directory_ms(&self, at_ms: u64) -> u64 {
+        let (own, others) = (self.at_begin(self.own_ms()), self.others.lock());
+        let main = others.cell_times(own).get(MAIN_CELL).copied();
+        at_ms.saturating_add_signed(main.map_or(0, |main| others.middle_with(own).saturating_sub(main)))
     }
 
     /// A node answered a question that took so long with its time.
     pub(crate) fn told(&self, node: NodeId, now_ms: u64, took: Duration) {
         // It looked at its clock about half-way.
         let at_begin = self.at_begin(now_ms).saturating_add(signed(took.as_millis() / 2));
-        self.others.lock().change(|by_node| _ = by_node.insert(node, at_begin));
+        self.others.lock().change(|others| _ = others.by_node.insert(node, at_begin));
     }
 
     /// Only the clocks of these nodes count.
     pub(crate) fn keep(&self, nodes: &BTreeMap<NodeId, NodeInfo>) {
-        self.others.lock().change(|by_node| by_node.retain(|node, _| nodes.contains_key(node)));
+        self.others.lock().change(|others| {
+            others.by_node.retain(|node, _| nodes.contains_key(node));
+            others.disks = nodes.iter().map(|(node, info)| (*node, info.disk_id)).collect();
+        });
+    }
+
+    /// Assigns the clocks to cells by this catalogue.
+    pub(crate) fn follow(&self, catalogue: Arc<Catalogue>) {
+        self.others.lock().change(|others| others.catalogue = Some(catalogue));
     }
 
     /// How far the clock in the middle is ahead of this one, which shows `own_ms`.
@@ -77,10 +105,40 @@ impl Clocks {
 }
 
 impl Others {
-    fn change(&mut self, change: impl FnOnce(&mut HashMap<NodeId, i64>)) {
-        change(&mut self.by_node);
-        self.sorted = self.by_node.values().copied().collect();
+    fn change(&mut self, change: impl FnOnce(&mut Self)) {
+        change(self);
+        let own_cell = self.in_cells().filter(|(cell, _)| *cell == self.own_cell.as_str());
+        self.sorted = own_cell.map(|(_, time)| time).collect();
         self.sorted.sort_unstable();
+    }
+
+    /// Each clock with its cell. The nodes of a cell that was given up have none.
+    fn in_cells(&self) -> impl Iterator<Item = (&str, i64)> {
+        self.by_node.iter().filter_map(|(node, time)| match &self.catalogue {
+            Some(catalogue) => Some((cell_of(catalogue, self.disks.get(node)?)?, *time)),
+            None => Some((MAIN_CELL, *time)),
+        })
+    }
+
+    /// The time that each cell goes by.
+    fn cell_times(&self, own: i64) -> BTreeMap<&str, i64> {
+        let mut cells = BTreeMap::from([(self.own_cell.as_str(), vec![own])]);
+        self.in_cells().for_each(|(cell, time)| cells.entry(cell).or_default().push(time));
+        let middle = |(cell, mut times): (_, Vec<i64>)| {
+            times.sort_unstable();
+            (cell, times[(times.len() - 1) / 2])
+        };
+        cells.into_iter().map(middle).collect()
+    }
+
+    /// The median of the cells' times. Between the two middle ones of an even number, `main/1` decides.
+    fn cluster_time(&self, own: i64) -> i64 {
+        let mut cells = self.cell_times(own);
+        let main = cells.remove(MAIN_CELL).unwrap_or_else(|| self.middle_with(own));
+        let mut others: Vec<i64> = cells.into_values().collect();
+        others.sort_unstable();
+        let (earlier, later) = (&others[..others.len() / 2], &others[others.len().div_ceil(2)..]);
+        main.clamp(*earlier.last().unwrap_or(&i64::MIN), *later.first().unwrap_or(&i64::MAX))
     }
 
     /// The middle one of these and one more.
@@ -96,8 +154,7 @@ fn signed(ms: u128) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
+    use concordat_proto::ordering::v1::CellMember;
     use service_kit::clock::ManualClock;
 
     use super::*;
@@ -106,7 +163,7 @@ mod tests {
     const NOW: u64 = 500_000 * HOUR;
 
     fn clocks(own: u64, others: &[u64]) -> Clocks {
-        let clocks = Clocks::new(Arc::new(ManualClock::at_ms(own)));
+        let clocks = Clocks::new(Arc::new(ManualClock::at_ms(own)), CellName::default());
         for (node, now_ms) in (2..).zip(others) {
             clocks.told(node, *now_ms, Duration::ZERO);
         }
@@ -120,6 +177,39 @@ mod tests {
             assert_eq!(clocks(NOW, &[wrong, NOW]).now_ms(), NOW);
         }
         assert_eq!(clocks(NOW + HOUR, &[NOW, NOW]).own_ahead_ms(), HOUR as i64);
+    }
+
+    /// The clocks as the first of these nodes sees them.
+    fn in_cells(nodes: &[(&str, u64)]) -> Clocks {
+        let clocks = Clocks::new(Arc::new(ManualClock::at_ms(nodes[0].1)), nodes[0].0.parse().unwrap());
+        let (mut catalogue, mut infos) = (Catalogue::default(), BTreeMap::new());
+        for (id, (cell, now_ms)) in (0..).zip(nodes).skip(1) {
+            let member =
+                CellMember { disk_id: vec![id; 16].into(), cell: (*cell).into(), ..Default::default() };
+            catalogue.members.extend((*cell != MAIN_CELL).then_some(member));
+            infos.insert(id.into(), NodeInfo { disk_id: [id; 16], ..NodeInfo::default() });
+            clocks.told(id.into(), *now_ms, Duration::ZERO);
+        }
+        clocks.keep(&infos);
+        clocks.follow(Arc::new(catalogue));
+        clocks
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wrong_clocks_in_one_cell_change_no_other_cell_and_are_the_ones_reported() {
+        for wrong in [NOW + HOUR, NOW - HOUR] {
+            let (main, eu, jp) = ((MAIN_CELL, NOW), ("eu/1", wrong), ("jp/1", NOW));
+            for right in [in_cells(&[main, eu, eu, eu]), in_cells(&[jp, main, eu, eu, eu])] {
+                assert_eq!((right.now_ms(), right.own_ahead_ms(), right.of_directory_ms(NOW)), (NOW, 0, NOW));
+            }
+            let (in_eu, ahead) = (in_cells(&[eu, eu, eu, main]), wrong as i64 - NOW as i64);
+            assert_eq!((in_eu.own_ahead_ms(), in_eu.of_directory_ms(NOW)), (ahead, wrong));
+
+            let (main, eu) = ((MAIN_CELL, wrong), ("eu/1", NOW));
+            assert_eq!(in_cells(&[eu, main, main, main]).now_ms(), NOW);
+            assert_eq!(in_cells(&[eu, jp, main, main, main]).own_ahead_ms(), 0);
+            assert_eq!(in_cells(&[main, main, main, eu, jp]).own_ahead_ms(), ahead);
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -148,7 +238,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_jump_of_the_own_clock_changes_nothing_even_before_the_others_speak_again() {
         let own = ManualClock::at_ms(NOW);
-        let clocks = Clocks::new(Arc::new(own.clone()));
+        let clocks = Clocks::new(Arc::new(own.clone()), CellName::default());
         (2..=3).for_each(|node| clocks.told(node, NOW, Duration::ZERO));
         tokio::time::advance(Duration::from_millis(30)).await;
         own.advance_ms(HOUR);

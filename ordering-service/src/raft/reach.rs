@@ -218,6 +218,12 @@ impl Reach {
         measured.take(NODES).collect()
     }
 
+    /// The nodes that `witness` could reach when it last answered.
+    pub(crate) fn reached_by(&self, witness: NodeId) -> BTreeSet<NodeId> {
+        let standing = self.standing.lock();
+        standing.get(&witness).iter().flat_map(|of| &of.others).map(|(node, _)| *node).collect()
+    }
+
     /// The node asked for no leadership when it last answered.
     pub fn should_not_lead(&self, node: NodeId) -> bool {
         self.standing.lock().get(&node).is_some_and(|standing| standing.should_not_lead)

@@ -17,6 +17,23 @@ pub struct DiskCell {
     /// The cell's generation when this disk joined it.
     pub generation: u64,
     pub stage: Stage,
+    /// Present only until the restore is complete, so that older versions can read the file afterwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+}
+
+/// The backup that a disk was restored from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Origin {
+    /// The cluster that was backed up.
+    pub cluster_id: String,
+    /// The number of the last revocation or erasure in the backup's copy of the directory.
+    pub last_restriction: u64,
+    /// The tags of the backup's data shards.
+    pub tags: Vec<Vec<u8>>,
+    /// `restore --ignore-directory`.
+    pub ignores_directory: bool,
 }
 
 /// How far a restored node has come.
@@ -61,10 +78,24 @@ mod tests {
         let (dir, sample) =
             (tempfile::tempdir().unwrap(), "name = \"eu/2\"\ngeneration = 7\nstage = \"prepared\"\n");
         assert!(DiskCell::read(dir.path()).unwrap().name.is_main());
-        let cell = DiskCell { name: "eu/2".parse().unwrap(), generation: 7, stage: Stage::Prepared };
+        let cell =
+            DiskCell { name: "eu/2".parse().unwrap(), generation: 7, stage: Stage::Prepared, origin: None };
         cell.write(dir.path()).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join(FILE)).unwrap(), sample);
         assert_eq!(DiskCell::read(dir.path()).unwrap(), cell);
+
+        let restored = "\n[origin]\ncluster_id = \"c\"\nlast_restriction = 4\ntags = [[1, 2]]\nignores_directory = false\n";
+        let origin = Origin {
+            cluster_id: "c".into(),
+            last_restriction: 4,
+            tags: vec![vec![1, 2]],
+            ..Origin::default()
+        };
+        let cell = DiskCell { origin: Some(origin), ..cell };
+        cell.write(dir.path()).unwrap();
+        assert_eq!(fs::read_to_string(dir.path().join(FILE)).unwrap(), [sample, restored].concat());
+        assert_eq!(DiskCell::read(dir.path()).unwrap(), cell);
+
         fs::write(dir.path().join(FILE), &sample[..12]).unwrap();
         assert!(matches!(DiskCell::read(dir.path()), Err(StorageError::Corrupt { .. })));
     }

@@ -19,7 +19,9 @@ const MARKER: &str = "marker";
 pub(crate) fn occupant(directory: &Path) -> Option<String> {
     match DiskIdentity::read(directory) {
         Ok(Some(DiskIdentity { node_id, cluster: Some(cluster), .. })) => {
-            Some(format!("node {node_id} of cluster {}", cluster.cluster_id))
+            let cell = cell::DiskCell::read(directory).ok().filter(|cell| !cell.name.is_main());
+            let cell = cell.map(|cell| format!(" (cell {})", cell.name)).unwrap_or_default();
+            Some(format!("node {node_id} of cluster {}{cell}", cluster.cluster_id))
         }
         // It was begun and never used.
         Ok(Some(DiskIdentity { cluster: None, .. })) => None,

@@ -27,7 +27,7 @@ pub(crate) async fn back_up(cluster: &Cluster, through: u64, to: &Path) -> Resul
 }
 
 /// Runs the program. Gives what it printed, as an error if it failed.
-async fn program(args: &[&str]) -> Result<String, String> {
+pub(crate) async fn program(args: &[&str]) -> Result<String, String> {
     let mut program = tokio::process::Command::new(env!("CARGO_BIN_EXE_ordering-service"));
     let output = program.args(args).output().await.unwrap();
     let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

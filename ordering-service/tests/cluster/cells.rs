@@ -7,8 +7,9 @@ use concordat_proto::{
     catalogue::CATALOGUE_KEY,
     log::v1::Reason,
     ordering::v1::{
-        AddShardsRequest, AssignGroup, BackupRequest, GetHeadRequest, GetStatusRequest, GiveUpCellRequest,
-        RemoveRequest, command::Command, outcome::Outcome,
+        AddShardsRequest, AssignGroup, BackupRequest, ErasePersonRequest, GetHeadRequest, GetStatusRequest,
+        GiveUpCellRequest, RemoveRequest, RevokeDeviceRequest, TransferLeaderRequest, command::Command,
+        outcome::Outcome,
     },
 };
 use ordering_service::{
@@ -17,12 +18,16 @@ use ordering_service::{
     dev::{local_config, start_node},
     server::Seams,
     status::status,
+    storage::cell::Stage,
     types::NodeInfo,
 };
 use service_kit::rng::Randomness;
 use tonic::{Request, Status};
 
-use crate::support::{Cluster, create, encode, id, is_on_disk, until};
+use crate::{
+    backup::program,
+    support::{Cluster, create, encode, id, is_on_disk, until},
+};
 
 /// A backup of the cell `eu/1` (manifest version 2), whose shard 2 has the group `in-eu`.
 const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/samples/backup-2");
@@ -218,12 +223,101 @@ async fn a_member_returns_at_a_new_address() {
     cluster.stop().await;
 }
 
-/// Restores a node from `source` and starts it.
+/// `ordering-service admin` with these nodes as its servers.
+async fn operate(cluster: &Cluster, servers: &[u64], args: &[&str]) -> Result<String, String> {
+    let servers: Vec<_> =
+        servers.iter().map(|id| local_config(cluster.path(), *id).unwrap().listen).collect();
+    program(&[&["admin", "--insecure-dev", "--server", &servers.join(",")], args].concat()).await
+}
+
+/// Why node 1 does not admit a restored node.
+async fn rejection(cluster: &Cluster, node_id: u64) -> String {
+    let node = cluster.node(node_id).node();
+    until("the node asks to join", async || node.storage.cell().stage == Stage::Prepared).await;
+    let Join { peer_address, address, .. } = node.config.join.clone().unwrap();
+    let asking =
+        concordat_proto::raft::v1::AdmitRequest { node_id, peer_address, address, ..Default::default() };
+    ordering_service::admit(cluster.node(1).node(), asking).await.unwrap_err().to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_keep_to_their_cell_whichever_node_serves_them() {
+    let mut cluster = two_cells().await;
+    create_in_eu(&cluster, "g").await;
+    let shown = operate(&cluster, &[1], &["delete-group", "67"]).await.unwrap_err();
+    assert!(shown.contains("cell eu/1, shard 2: an MLS group in epoch 0, with 1 entries"), "{shown}");
+    assert_eq!(head(&cluster, 2, id("g")).await, Ok(1));
+
+    join(&mut cluster, 3, "main/1").await;
+    let lead = TransferLeaderRequest { shard: 1, to_node_id: 3 };
+    until("node 3 leads", async || cluster.admin(1).await.transfer_leader(lead).await.is_ok()).await;
+    let keep = cluster.node(1).addresses().peers.to_string();
+    operate(&cluster, &[2], &["shrink", "--keep", &keep]).await.unwrap();
+    until("it has left", async || voters(&cluster, 1) == [[1]; 2]).await;
+    assert_eq!(Vec::from_iter(cluster.node(1).node().nodes().into_keys()), [1, 2]);
+
+    let revoke = RevokeDeviceRequest { client_id: "ann;device=phone".into() };
+    cluster.admin(2).await.revoke_device(revoke).await.unwrap();
+    operate(&cluster, &[2], &["erase", "--person", "anne", "--yes"]).await.unwrap_err();
+    operate(&cluster, &[2], &["erase", "--person", "ann", "--yes"]).await.unwrap();
+
+    cluster.stop_node(1).await;
+    let into = cluster.path().join("backups");
+    let failed = operate(&cluster, &[1, 2], &["backup", "--into", into.to_str().unwrap()]).await.unwrap_err();
+    assert!(failed.contains("this is a backup of cell main/1"), "{failed}");
+    assert_eq!(std::fs::read_dir(into).unwrap().count(), 0);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cell_whose_backup_knows_a_lost_erasure_returns_only_if_the_operator_insists() {
+    let old = two_cells().await;
+    let folders = tempfile::tempdir().unwrap();
+    let [of_main, of_eu] = ["main", "eu"].map(|name| folders.path().join(name));
+    operate(&old, &[1], &["backup", "--to", of_main.to_str().unwrap()]).await.unwrap();
+    old.admin(1).await.erase_person(ErasePersonRequest { person: "bob".into() }).await.unwrap();
+    operate(&old, &[2], &["backup", "--to", of_eu.to_str().unwrap()]).await.unwrap();
+    old.stop().await;
+
+    let mut cluster = Cluster::empty(1).await;
+    cluster.stop_node(1).await;
+    let (config, source) =
+        (local_config(cluster.path(), 1).unwrap(), Source { backup: Some(&of_main), ..Source::default() });
+    let main = restore_and_start(&mut cluster, config, source).await.unwrap();
+    assert_eq!(main.uncompared_cells, ["eu/1".parse().unwrap()]);
+    until("main/1 is ready", async || status(cluster.node(1).node()).not_ready.is_empty()).await;
+
+    let config = joining(&cluster, 3, "eu/1").await;
+    let source = Source { backup: Some(&of_eu), cluster_id: Some(&main.cluster_id), ..Source::default() };
+    restore_and_start(&mut cluster, config.clone(), source).await.unwrap();
+    assert!(rejection(&cluster, 3).await.contains("revocations or erasures that were lost"));
+    cluster.stop_node(3).await;
+    restore(&mut cluster, config.clone(), Source { ignores_directory: true, ..source }).await.unwrap();
+
+    until("the restore is complete", async || cluster.node(3).node().storage.cell().origin.is_none()).await;
+    cluster.stop_node(3).await;
+    let over_eu = restore(&mut cluster, config, Source { backup: Some(&of_main), ..Source::default() }).await;
+    assert!(over_eu.unwrap_err().to_string().contains("node 3 of cell eu/1"));
+    cluster.stop().await;
+}
+
+/// Restores a node from `source`, and waits until it is ready. Returns the id of its cluster.
 async fn restore(
     cluster: &mut Cluster,
     config: Config,
     source: Source<'_>,
 ) -> Result<String, backup::BackupError> {
+    let restored = restore_and_start(cluster, config, source).await?;
+    let node = cluster.node(restored.node_id).node();
+    until("the node is ready", async || status(node).not_ready.is_empty()).await;
+    Ok(restored.cluster_id)
+}
+
+async fn restore_and_start(
+    cluster: &mut Cluster,
+    config: Config,
+    source: Source<'_>,
+) -> Result<backup::Restored, backup::BackupError> {
     let info = NodeInfo {
         peer_address: config.peer_listen.clone(),
         address: config.listen.clone(),
@@ -233,8 +327,7 @@ async fn restore(
     let restored =
         backup::restore_with(source, &config.data_dir, true, node_id, info, &Randomness::from_os()).await?;
     start(cluster, config).await;
-    until("the node is ready", async || status(cluster.node(node_id).node()).not_ready.is_empty()).await;
-    Ok(restored.cluster_id)
+    Ok(restored)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -263,13 +356,45 @@ async fn a_restored_cell_forms_the_shards_that_its_backup_lacks_and_never_reuses
     let source = Source { backup: Some(&folder), ..Source::default() };
     let as_whole = restore(&mut cluster, config.clone(), source).await.unwrap_err();
     assert!(as_whole.to_string().contains("--cluster-id"), "{as_whole}");
-    restore(&mut cluster, config, Source { cluster_id: Some(&cluster_id), ..source }).await.unwrap();
+    let source = Source { cluster_id: Some(&cluster_id), ..source };
+    if folder != Path::new(SAMPLE) {
+        let foreign = Source { backup: Some(Path::new(SAMPLE)), ignores_directory: true, ..source };
+        restore_and_start(&mut cluster, config.clone(), foreign).await.unwrap();
+        assert!(rejection(&cluster, 3).await.contains("restore a backup of this cluster"));
+        cluster.stop_node(3).await;
+    }
+    restore(&mut cluster, config, source).await.unwrap();
     assert_eq!(head(&cluster, 3, id("in-eu")).await, Ok(1));
     assert_eq!(head(&cluster, 3, id("lost")).await.unwrap_err(), "GROUP_NOT_FOUND");
     assert!(matches!(cluster.submit(3, create("new")).await, Outcome::Accepted(_)));
-    assert!(status(cluster.node(3).node()).shards[1].last_log_index > last_index + 1_000_000);
+    for shard in &status(cluster.node(3).node()).shards[1..] {
+        assert!(shard.last_log_index > last_index + 1_000_000, "shard {}", shard.shard);
+    }
     join(&mut cluster, 4, "eu/1").await;
     assert_eq!(head(&cluster, 4, id("in-eu")).await, Ok(1));
+
+    // The lost node returns: first cut off from the directory, so that it cannot know that it was given up.
+    let into = cluster.path().join("backups");
+    let job = ["backup", "--into", into.to_str().unwrap(), "--keep", "1"];
+    operate(&cluster, &[3], &job).await.unwrap();
+    let old = joining(&cluster, 2, "eu/1").await;
+    cluster.stop_node(1).await;
+    start(&mut cluster, old).await;
+    until("its backup is rejected", async || {
+        operate(&cluster, &[2], &job).await.unwrap_err().contains("older than the backup")
+    })
+    .await;
+    let kept = backup::backups_in(&into).unwrap();
+    assert_eq!(kept.iter().map(|(_, manifest)| manifest.node_id).collect::<Vec<_>>(), [3]);
+    cluster.start_node(1).await;
+    until("it knows that it is out", async || status(cluster.node(2).node()).not_ready.contains("removed"))
+        .await;
+    for command in [&job[..], &["delete-group", "6c6f7374", "--yes"], &["gateways"]] {
+        assert!(
+            operate(&cluster, &[2], command).await.unwrap_err().contains("not in service"),
+            "{command:?}"
+        );
+    }
     cluster.stop().await;
 }
 
@@ -289,7 +414,8 @@ async fn the_stored_backup_of_a_cell_restores_the_directory_and_the_cell() {
     assert!(matches!(cluster.submit(1, create("in-main")).await, Outcome::Accepted(_)));
 
     let config = joining(&cluster, 5, "eu/1").await;
-    let source = Source { backup: Some(Path::new(SAMPLE)), directories: &[], cluster_id: Some(&cluster_id) };
+    let source =
+        Source { backup: Some(Path::new(SAMPLE)), cluster_id: Some(&cluster_id), ..Source::default() };
     restore(&mut cluster, config, source).await.unwrap();
     assert_eq!(head(&cluster, 5, id("in-eu")).await, Ok(1));
     assert_eq!(head(&cluster, 1, id("in-eu")).await.unwrap_err(), "WRONG_SHARD");

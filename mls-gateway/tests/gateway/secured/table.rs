@@ -133,6 +133,7 @@ pub const ROWS: &[Row] = &[
     row(Server::Admin, "ListGateways"),
     row(Server::Admin, "EvictGateway"),
     row(Server::Admin, "DeleteGroup"),
+    row(Server::Admin, "DescribeGroup"),
     row(Server::Admin, "ListDevices"),
     row(Server::Admin, "RevokeDevice"),
     row(Server::Admin, "ErasePerson"),

@@ -11,6 +11,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 
+pub(crate) use self::summary::DirectoryFacts;
 pub use self::{receiver::SnapshotReceiver, sender::SnapshotStream, summary::Summary};
 use super::{
     error::StorageError,

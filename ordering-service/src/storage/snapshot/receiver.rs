@@ -8,8 +8,8 @@ use rocksdb::WriteBatch;
 use tokio::sync::oneshot;
 
 use super::{
-    RowCheck, SnapshotHandle, SnapshotMeta,
-    frames::{Frame, FrameReader},
+    RowCheck, Snapshot, SnapshotHandle, SnapshotMeta,
+    frames::{Frame, FrameReader, FrameWriter},
 };
 use crate::storage::{
     database::{Generation, payload_key},
@@ -25,7 +25,7 @@ use crate::storage::{
         rows::encode_number,
         shard::ShardState,
     },
-    types::{LogId, Membership, StoredMembership},
+    types::{LogId, Membership, StoredMembership, Vote},
 };
 
 /// Takes in the chunks of a snapshot. Dropping it throws away what has come.
@@ -70,6 +70,19 @@ impl SnapshotReceiver {
     /// The snapshot is complete and durable. Says what it covers.
     pub fn finish(self) -> Result<(SnapshotMeta, SnapshotHandle), StorageError> {
         self.finish_as(None, 0)
+    }
+
+    /// Makes the snapshot of a shard without rows, whose log has reached `index` under the leader with this vote.
+    pub(crate) fn finish_empty(
+        mut self,
+        leader: &Vote,
+        index: u64,
+        members: Membership,
+    ) -> Result<Snapshot, StorageError> {
+        let last = LogId::new(leader.leader_id, index);
+        let position = encode_position(Some(&last), &StoredMembership::new(Some(last), members));
+        self.write(FrameWriter::new(self.staged.state.shard, &position).end())?;
+        self.finish().map(|(meta, snapshot)| Snapshot { meta, snapshot })
     }
 
     /// Finishes the snapshot. `members`, if given, replace the sender's membership.

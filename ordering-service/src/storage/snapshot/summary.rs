@@ -1,7 +1,9 @@
 //! What a snapshot holds, counted without storing it anywhere.
 
 use bytes::Bytes;
+use concordat_proto::ordering::v1::Catalogue;
 use openraft::EntryPayload;
+use prost::Message;
 
 use super::{
     RowCheck,
@@ -11,7 +13,10 @@ use crate::{
     storage::{
         error::StorageError,
         log::codec::{decode_entry, decode_position},
-        state::keys::{Listed, listed},
+        state::{
+            keys::{Listed, RowKey, listed},
+            rows::decode_number,
+        },
         wire::DecodeError,
     },
     types::ShardId,
@@ -36,7 +41,57 @@ pub struct Summary {
     pub newest_ms: u64,
 }
 
+/// The rows of a directory's snapshot that say which cluster it belongs to, and how current it is.
+#[derive(Debug, Default)]
+pub(crate) struct DirectoryFacts {
+    pub(crate) catalogue: Option<Catalogue>,
+    pub(crate) last_restriction: u64,
+}
+
+impl DirectoryFacts {
+    /// Reads a whole snapshot.
+    pub(crate) fn of(
+        chunks: impl IntoIterator<Item = Result<Bytes, StorageError>>,
+    ) -> Result<Self, StorageError> {
+        let (mut frames, mut facts) = (FrameReader::new(), Self::default());
+        let [catalogue, last] = [RowKey::Catalogue, RowKey::LastDeparture].map(|key| key.encode());
+        for chunk in chunks {
+            frames.push(&chunk?);
+            while let Some(frame) = frames.next()? {
+                match frame {
+                    Frame::State { key, value } if key == catalogue => {
+                        facts.catalogue = Some(Catalogue::decode(value).map_err(bad)?);
+                    }
+                    Frame::State { key, value } if key == last => {
+                        facts.last_restriction = decode_number(value).map_err(bad)?;
+                    }
+                    _ => {}
+                }
+            }
+        }
+        frames.finish().map(|()| facts)
+    }
+}
+
+fn bad(error: impl ToString) -> StorageError {
+    StorageError::BadSnapshot(error.to_string())
+}
+
 impl Summary {
+    /// The last log index that a snapshot covers. Reads only its beginning.
+    pub(crate) fn last_index(
+        chunks: impl IntoIterator<Item = Result<Bytes, StorageError>>,
+    ) -> Result<u64, StorageError> {
+        let (mut frames, mut summary) = (FrameReader::new(), Self::default());
+        for chunk in chunks {
+            frames.push(&chunk?);
+            if let Some(header) = frames.next()? {
+                return summary.take(header).map(|()| summary.last_index).map_err(bad);
+            }
+        }
+        Err(bad("it has no header"))
+    }
+
     /// Reads a whole snapshot.
     pub fn of(chunks: impl IntoIterator<Item = Result<Bytes, StorageError>>) -> Result<Self, StorageError> {
         let (mut frames, mut summary) = (FrameReader::new(), Self::default());
@@ -49,7 +104,7 @@ impl Summary {
                 {
                     continue;
                 }
-                summary.take(frame).map_err(|error| StorageError::BadSnapshot(error.to_string()))?;
+                summary.take(frame).map_err(bad)?;
             }
         }
         frames.finish()?;

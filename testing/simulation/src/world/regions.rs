@@ -50,7 +50,7 @@ impl World {
     pub async fn restore_node(&self, id: u64, from: &Path) -> anyhow::Result<()> {
         let cluster = self.node_ids().into_iter().find_map(|id| self.node(id)?.identity.cluster());
         let cluster = cluster.context("no node runs")?;
-        let source = Source { backup: Some(from), directories: &[], cluster_id: Some(&cluster.id) };
+        let source = Source { backup: Some(from), cluster_id: Some(&cluster.id), ..Source::default() };
         let at = node_address(id);
         let info =
             NodeInfo { peer_address: at.peer_address, address: at.address, site: at.site, disk_id: [0; 16] };
