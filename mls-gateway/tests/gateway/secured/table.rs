@@ -145,6 +145,8 @@ pub const ROWS: &[Row] = &[
     row(Server::Admin, "SetLogFilter"),
     row(Server::Admin, "AddShards"),
     row(Server::Admin, "GiveUpCell"),
+    row(Server::Admin, "MoveShard"),
+    row(Server::Admin, "RetireCell"),
     row(Server::Relay, "Link"),
     row(Server::Relay, "Sequence"),
     row(Server::Relay, "Store"),
