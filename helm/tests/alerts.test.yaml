@@ -535,6 +535,35 @@ tests:
       - { eval_time: 5m, alertname: ConcordatNodeCutOff, exp_alerts: [] }
       - { eval_time: 8m, alertname: ConcordatRegionCutOff, exp_alerts: [] }
       - { eval_time: 8m, alertname: ConcordatCellUnreachable, exp_alerts: [] }
+  - name: a copy of the directory is behind, and a site with an uplink misses a cell
+    interval: 1m
+    input_series:
+      - { series: 'concordat_cell_info{namespace="n",job="eu",node_id="4",cell="eu/1"}', values: '1x30' }
+      - { series: 'concordat_directory_copy_age_seconds{namespace="n",job="eu",node_id="4"}', values: '0+60x30' }
+      - { series: 'concordat_cell_info{namespace="n",job="eu",node_id="5",cell="eu/1"}', values: '1x30' }
+      - { series: 'concordat_directory_copy_age_seconds{namespace="n",job="eu",node_id="5"}', values: '0x30' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="ship",pod="in-port"}', values: '1x30' }
+      - { series: 'concordat_gateway_cell_reachable{namespace="n",job="ship",pod="in-port",cell="main/1"}', values: '1x30' }
+      - { series: 'concordat_gateway_cell_reachable{namespace="n",job="ship",pod="in-port",cell="eu/1"}', values: '0x30' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="ship",pod="at-sea"}', values: '0x30' }
+      - { series: 'concordat_gateway_cell_reachable{namespace="n",job="ship",pod="at-sea",cell="eu/1"}', values: '0x30' }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: ConcordatDirectoryCopyBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: eu, node_id: "4" }
+            exp_annotations:
+              summary: The copy of the directory on node 4 is behind
+              description: It was last known to be current 5m 0s ago. Gateways that reach no newer copy miss the revocations since then.
+              runbook: docs/operate/alerts.md#concordatdirectorycopybehind
+      - eval_time: 20m
+        alertname: ConcordatSiteCellUnreachable
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: ship, pod: in-port, cell: eu/1 }
+            exp_annotations:
+              summary: in-port does not reach cell eu/1, although its uplink is up
+              description: The backlog of that cell's groups waits, and the site's lease there is running down.
+              runbook: docs/operate/alerts.md#concordatsitecellunreachable
   - name: eu is cut off, and one job has all nodes
     interval: 15s
     input_series:

@@ -81,7 +81,7 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
         ..DemlsParts::new(data_dir)
     });
     let gateway = Gateway::start(parts)?;
-    let _desk = gateway.site_desk().zip(config.data_dir).and_then(|(desk, data_dir)| desk.listen(&data_dir));
+    let _desk = gateway.site_desk().zip(config.data_dir).map(|(desk, data_dir)| desk.listen(data_dir));
     tracing::info!(address = %gateway.address(), "serving clients");
     until_told_to_stop(&gateway).await?;
     gateway.stop().await;

@@ -73,6 +73,10 @@ pub(crate) const DIRECTORY_SHARD: u32 = 0;
 pub(crate) const FIRST_DATA_SHARD: u32 = 1;
 /// With regions: how long the directory may be without a quorum before the nearest node's copy answers instead.
 pub(crate) const DIRECTORY_COPY_AFTER: Duration = Duration::from_secs(1);
+/// How often a gateway that waits for revocations at one node checks whether another has a newer copy of the directory.
+pub(crate) const COPY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Between two attempts to open the groups whose backlog waits for a restored cell.
+pub(crate) const SALVAGE_PAUSE: Duration = Duration::from_secs(2);
 /// How often the metrics of cells are updated, and a site checks that it has a connection to each cell.
 pub(crate) const CELL_METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// Shards that a gateway believes in: the directory and 64 data shards.
@@ -294,6 +298,8 @@ pub(crate) const SITE_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const SITE_RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A connection on which nothing arrives for so long is cut. Nodes ping an idle one every 25 seconds.
 pub(crate) const SITE_SILENCE_MAX: Duration = Duration::from_secs(45);
+/// Between two attempts to connect to a cell while no configured node answers.
+pub(crate) const SITE_OTHER_CELLS_PAUSE: Duration = Duration::from_secs(10);
 /// Between two quorum states of a node, if nothing changes.
 pub(crate) const SITE_QUORUM_INTERVAL: Duration = Duration::from_secs(60);
 /// A node without a quorum is left for another after this time.
@@ -328,6 +334,8 @@ pub(crate) const REPORTER_IDLE_WAIT: Duration = Duration::from_secs(2);
 pub(crate) const REPORTER_BUSY_WAIT: Duration = Duration::from_secs(600);
 /// Between two looks at the backlog, for status and metrics.
 pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(500);
+/// A site warns of the cells that it does not reach once its line has been up for this long.
+pub(crate) const SITE_CELLS_GRACE: Duration = Duration::from_secs(10);
 /// The cluster hears of a changed backlog after this time at the earliest, ...
 pub(crate) const SITE_STATUS_PAUSE: Duration = Duration::from_secs(10);
 /// ... and of an unchanged one after this time. Warnings are repeated as often.

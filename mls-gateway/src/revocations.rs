@@ -46,6 +46,9 @@ pub(crate) async fn follow(restrictions: Arc<Restrictions>, reader: Arc<Reader>,
                 let last = is_copy_whole.then_some(page.last);
                 let written = tokio::task::spawn_blocking(move || store.put_restrictions(&newer, last)).await;
                 is_copy_whole &= matches!(written, Ok(Ok(())));
+                if is_copy_whole {
+                    restrictions.set_stored(page.last);
+                }
             }
         }
         if !page.has_more {

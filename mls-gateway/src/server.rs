@@ -29,7 +29,7 @@ use crate::{
     delivery::Delivery,
     demls::{
         CertificateExpiry, Paths, Registry, Relay, RelayApi, RetentionConfig, Store, StoreError, Times,
-        listen_to_peers, serve_relay, watch_status,
+        deliver_salvaged, listen_to_peers, serve_relay, watch_status,
     },
     dimls::{DimlsApi, DimlsParts, DimlsStartError, Exchange},
     directory::{Directory, SiteDirectory},
@@ -235,6 +235,7 @@ impl Gateway {
         if let Some(store) = &store {
             let (stored, last) = store.restrictions()?;
             restrictions.extend(stored, last);
+            restrictions.set_stored(last);
             tasks.push(spawn(scrub(Arc::clone(store))));
             tasks.push(spawn(catalogue::store(Arc::clone(&cluster), Arc::clone(store))));
         }
@@ -250,14 +251,16 @@ impl Gateway {
             None => None,
         };
         let mesh = streams.clone().map(|store| Exchange { store, drain: drain.clone() });
-        let site = store.clone().zip(parts.away).map(|(store, away)| {
-            SiteDirectory::open(store, Arc::clone(&restrictions), Arc::clone(&parts.clock), away)
+        let local = store.clone().map(|store| {
+            SiteDirectory::open(store, Arc::clone(&restrictions), Arc::clone(&parts.clock), parts.away)
         });
-        let site = site.transpose()?;
+        let local = local.transpose()?;
+        let site = local.clone().filter(|_| parts.away.is_some());
         let directory = Arc::new(Directory {
             restrictions: Arc::clone(&restrictions),
             cluster: Arc::clone(&cluster),
             site: site.clone(),
+            local: local.clone(),
             paths: std::sync::OnceLock::new(),
             clock: Arc::clone(&parts.clock),
         });
@@ -268,7 +271,9 @@ impl Gateway {
                 let relay = Relay::new(store.gateway_id(), parts.away.is_some(), cluster_id);
                 let (paths, looking) = Paths::start(Arc::clone(&cluster), relay, demls.times.quorum_ttl);
                 directory.paths.get_or_init(|| Arc::clone(&paths));
-                tasks.extend(site.clone().map(|site| spawn(site.run(Arc::clone(&paths), parts.rng.fork()))));
+                tasks.extend(
+                    local.clone().map(|local| spawn(local.run(Arc::clone(&paths), parts.rng.fork()))),
+                );
                 let clock = || Arc::clone(&parts.clock);
                 let registry = Registry::start(
                     Arc::clone(&store),
@@ -280,14 +285,15 @@ impl Gateway {
                     parts.members_only.then(|| Arc::clone(&directory)),
                 )?;
                 tasks.push(looking);
+                tasks.push(spawn(deliver_salvaged(Arc::downgrade(&registry))));
                 tasks.push(spawn(bind(store, Arc::clone(&cluster), bound, drain.clone())));
                 tasks.push(spawn(watch_status(
                     Arc::downgrade(&registry),
                     clock(),
                     parts.certificate_expiry,
-                    site.clone(),
+                    site,
                 )));
-                start_relay(demls, &registry, site, mesh, &network, &drain, &mut tasks)?;
+                start_relay(demls, &registry, local, mesh, &network, &drain, &mut tasks)?;
                 Some(registry)
             }
             _ => None,
@@ -330,9 +336,9 @@ impl Gateway {
             tasks.push(spawn(Waker::new(Arc::clone(&delivery), wakeups, parts)?.run()));
         }
         tasks.push(spawn(Arc::clone(&delivery).pass_on_signals()));
+        tasks.push(spawn(Arc::clone(&delivery).signal_new_devices()));
         if parts.away.is_some() {
             tasks.push(spawn(Arc::clone(&delivery).confirm_groups()));
-            tasks.push(spawn(Arc::clone(&delivery).signal_new_devices()));
             tasks.push(spawn(Arc::clone(&delivery).hold_invitations()));
         }
         let api = Api { delivery, listeners: Arc::default() };
@@ -387,10 +393,10 @@ impl Gateway {
         self.api.demls.as_ref()
     }
 
-    /// What the operator of a site can ask and do, if this gateway is one.
+    /// What an operator can ask and do without the directory, if this gateway has a data directory.
     pub fn site_desk(&self) -> Option<crate::site_admin::Desk> {
         Some(crate::site_admin::Desk {
-            site: self.api.directory.site.clone()?,
+            site: self.api.directory.local.clone()?,
             registry: self.api.demls.clone()?,
         })
     }

@@ -1,5 +1,5 @@
-//! `mls-gateway site`: what the operator of a site does without the cluster. The command reaches the running gateway through a socket in
-//! its data directory, so whoever may use it could read and change that directory anyway.
+//! `mls-gateway site`: what an operator does at a site, or in a region that is cut off, without the directory. The command reaches the
+//! running gateway through a socket in its data directory, so whoever may use it could read and change that directory anyway.
 
 use std::{
     fmt::Write as _,
@@ -12,7 +12,10 @@ use std::{
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use group_log::{ClientId, account::OfflineChange};
+use group_log::{
+    ClientId,
+    account::{Account, OfflineChange},
+};
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -45,12 +48,12 @@ pub struct SiteCommand {
 enum Request {
     /// List the account changes and new groups that have not been reported to the cluster yet.
     Pending,
-    /// List the devices of a person that this site knows about.
+    /// List the devices of a person that this site or region knows about.
     Devices {
         /// The person's id.
         person: String,
     },
-    /// Revoke a device. Takes effect at this site immediately, and everywhere else once the site reconnects.
+    /// Revoke a device. Takes effect immediately at this gateway and those linked to it with --relay, and everywhere else once the directory is reachable.
     Revoke {
         /// Device id, as listed by `devices`.
         device: String,
@@ -75,8 +78,8 @@ impl SiteCommand {
             timeout(TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into())).with_context(|| {
                 let folder = self.data_dir.display();
                 format!(
-                    "no gateway answers in {folder}; specify the --data-dir of a gateway running with \
-                --away-days, and run this command as the same user"
+                    "no gateway answers in {folder}; specify the --data-dir of a gateway that runs with \
+                --away-days or in a cluster with regions, and run this command as the same user"
                 )
             })?;
         Ok(io::Write::write_all(&mut io::stdout(), answer.map_err(anyhow::Error::msg)?.as_bytes())?)
@@ -98,7 +101,26 @@ pub struct Desk {
 
 impl Desk {
     /// Answers for as long as the returned task is held. A gateway serves its clients without it, too.
-    pub(crate) fn listen(self, data_dir: &Path) -> Option<AbortOnDropHandle<()>> {
+    pub(crate) fn listen(self, data_dir: PathBuf) -> AbortOnDropHandle<()> {
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            if !self.site.is_site() {
+                // The registry holds the sender.
+                _ = self
+                    .registry
+                    .paths()
+                    .cluster
+                    .board
+                    .cells
+                    .changes()
+                    .wait_for(Option::is_some)
+                    .await
+                    .map(drop);
+            }
+            self.accept_all(&data_dir).await;
+        }))
+    }
+
+    async fn accept_all(&self, data_dir: &Path) {
         let bind = || {
             let (path, _folder) = socket_in(data_dir)?;
             // The lock of the database says that no other gateway runs here.
@@ -106,16 +128,16 @@ impl Desk {
             let listener = UnixListener::bind(&path)?;
             std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).map(|()| listener)
         };
-        let listener =
-            bind().inspect_err(|error| tracing::warn!(%error, "`mls-gateway site` will not work")).ok()?;
-        Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            loop {
-                match listener.accept().await {
-                    Ok((stream, _)) => _ = timeout(TIMEOUT, self.serve(stream)).await,
-                    Err(_) => sleep(SITE_RETRY_PAUSE).await,
-                }
+        let listener = match bind() {
+            Ok(listener) => listener,
+            Err(error) => return tracing::warn!(%error, "`mls-gateway site` will not work"),
+        };
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => _ = timeout(TIMEOUT, self.serve(stream)).await,
+                Err(_) => sleep(SITE_RETRY_PAUSE).await,
             }
-        })))
+        }
     }
 
     async fn serve(&self, mut stream: UnixStream) -> io::Result<()> {
@@ -125,7 +147,7 @@ impl Desk {
             let id = |name: String| ClientId::new(name.into_bytes());
             match serde_json::from_slice(&request)? {
                 Request::Pending => Ok(self.pending()),
-                Request::Devices { person } => self.devices(&id(person)?.person()),
+                Request::Devices { person } => self.devices(&id(person)?.person()).await,
                 Request::Revoke { device } => self.revoke(&id(device)?).await,
             }
         };
@@ -159,7 +181,18 @@ impl Desk {
         }
     }
 
-    fn devices(&self, person: &ClientId) -> anyhow::Result<String> {
+    async fn devices(&self, person: &ClientId) -> anyhow::Result<String> {
+        if !self.site.is_site() {
+            let account =
+                Account::decode(&self.registry.paths().cluster.reader.copied_account(person).await?)?;
+            let view = self.site.view(person);
+            let devices = account.devices().iter().map(|device| &device.client);
+            let devices =
+                devices.filter(|device| view.as_ref().is_none_or(|view| view.account.lists(device)));
+            let text: String = devices.map(|device| shown(device) + "\n").collect();
+            anyhow::ensure!(!text.is_empty(), "this region knows no device of {}", shown(person));
+            return Ok(text);
+        }
         let view =
             self.site.view(person).with_context(|| format!("this site does not know {}", shown(person)))?;
         Ok(view.account.devices().iter().map(|device| shown(&device.client) + "\n").collect())
@@ -171,6 +204,18 @@ impl Desk {
     /// The site does not know it, or cannot store the revocation.
     pub async fn revoke(&self, device: &ClientId) -> anyhow::Result<String> {
         let name = shown(device);
+        if !self.site.is_site() {
+            let account = self.registry.paths().cluster.reader.copied_account(&device.person()).await?;
+            anyhow::ensure!(
+                self.site.revoke_in(account, device).await?,
+                "this region knows no device {name}; see `mls-gateway site devices`"
+            );
+            let linked = self.registry.paths().relay.sharing().len();
+            return Ok(format!(
+                "{name} is revoked at this gateway, which passes that on to {linked} linked gateways. Repeat this at the region's gateways \
+                 that are not linked. It will be revoked everywhere once the directory is reachable\n"
+            ));
+        }
         anyhow::ensure!(
             self.site.revoke(device).await?,
             "this site knows no device {name}; see `mls-gateway site devices`, or use `ordering-service admin revoke`"

@@ -30,6 +30,11 @@ pub(crate) fn quorum_lacks_room(node: &Node) -> bool {
     !is_quorum(&shard.membership(), &with_room)
 }
 
+/// Whether the shards that this node leads refuse submissions for lack of room.
+pub(crate) fn refuses_submissions(node: &Node) -> bool {
+    is_full(node) || quorum_lacks_room(node)
+}
+
 /// Whether this node may store the entries that a leader sends.
 pub(crate) fn check_append(node: &Node, append: &AppendRequest) -> Result<(), StorageError> {
     let Some(last) = append.entries.last() else { return Ok(()) };

@@ -109,6 +109,10 @@ pub(crate) const WELCOMES_AT_ONCE: usize = 8;
 pub(crate) const QUORUM_WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a node looks at the quorum of its shards.
 pub(crate) const QUORUM_SAMPLE_INTERVAL: Duration = Duration::from_millis(25);
+/// A node that has lacked a committed entry for this long reports no quorum for the shard, so that gateways read elsewhere.
+pub(crate) const COPY_STALE_AFTER: Duration = Duration::from_secs(2);
+/// Committed indexes that a node remembers per shard to measure how far its copy is behind.
+pub(crate) const COPY_LAG_MARKS: usize = 256;
 
 pub(crate) const GROUP_ID_BYTES: usize = 256;
 pub(crate) const CLIENT_ID_BYTES: usize = 128;

@@ -28,7 +28,8 @@ service_kit::metrics! {
     LEADER = Gauge "concordat_raft_leader_node_id", "Node id of a shard's leader as known to this node; 0 if unknown.";
     TERM = Gauge "concordat_raft_term", "Raft term of a shard.";
     QUORUM_AGE_SECONDS = Gauge "concordat_raft_quorum_age_seconds", "Seconds since this node last confirmed that a shard has a quorum.";
-    HAS_QUORUM = Gauge "concordat_raft_has_quorum", "1 if a shard has a reachable quorum, else 0.";
+    HAS_QUORUM = Gauge "concordat_raft_has_quorum", "1 if a shard has a reachable quorum and this node applies what it commits, else 0.";
+    DIRECTORY_AGE_SECONDS = Gauge "concordat_directory_copy_age_seconds", "Seconds since this node's copy of the directory was last known to be current.";
     APPLY_LAG = Gauge "concordat_raft_apply_lag_count", "Log entries of a shard that are committed, but not applied on this node.";
     LAST_LOG_INDEX = Gauge "concordat_raft_last_log_index", "Index of the last log entry of a shard on this node.";
     PURGED_INDEX = Gauge "concordat_raft_purged_index", "Index of the last log entry of a shard that this node has purged.";
@@ -168,6 +169,10 @@ impl NodeMetrics {
             gauge(QUORUM_AGE_SECONDS).set(shard.quorum_age_ms as f64 / 1000.0);
             gauge(HAS_QUORUM).set(if shard.has_quorum { 1.0 } else { 0.0 });
         }
+    }
+
+    pub(crate) fn directory_age(&self, age: Duration) {
+        self.node(DIRECTORY_AGE_SECONDS).set(age.as_secs_f64());
     }
 
     pub(crate) fn own_cell(&self, cell: &str) {

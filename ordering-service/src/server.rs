@@ -200,8 +200,7 @@ impl Running {
             end.clone(),
         );
         self.tasks.spawn(reach);
-        let (quorum, shards) = (node.quorum.clone(), node.shards.clone());
-        self.tasks.spawn(quorum.run(shards, node.reach.clone(), node.metrics.clone(), end.clone()));
+        self.tasks.spawn(node.quorum.clone().run(node.clone(), end.clone()));
         let admission = Admission::open(node.clone());
         let health =
             service_kit::health::service(self.readiness.clone(), &[("concordat.ordering.v1.Ordering", &[])]);

@@ -165,6 +165,16 @@ groups:
           summary: Cell {{ $labels.cell }} is cut off from the directory
           description: Its own groups continue. New devices and KeyPackage uploads wait, and revocations made elsewhere do not reach it.
           runbook: docs/operate/alerts.md#concordatregioncutoff
+      - alert: ConcordatDirectoryCopyBehind
+        expr: |
+          max by (namespace, job, node_id) (concordat_directory_copy_age_seconds
+            and on (namespace, job, node_id) concordat_cell_info{cell!="main/1"}) > 60
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The copy of the directory on node {{ $labels.node_id }} is behind
+          description: It was last known to be current {{ $value | humanizeDuration }} ago. Gateways that reach no newer copy miss the revocations since then.
+          runbook: docs/operate/alerts.md#concordatdirectorycopybehind
       - alert: ConcordatCellUnreachable
         # A lost region may take its Prometheus along. Only main/1 reports it, so that it fires once and not in every release.
         expr: |
@@ -323,6 +333,14 @@ groups:
           summary: The backlog of {{ $labels.pod }} is not shrinking
           description: The uplink was up for most of the last hour. Either the site writes more than it can carry, or the cluster is not accepting the reports.
           runbook: docs/operate/alerts.md#concordatsitebacklogstuck
+      - alert: ConcordatSiteCellUnreachable
+        expr: concordat_gateway_cell_reachable == 0 and on (namespace, job, instance, pod) concordat_gateway_line_up == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.pod }} does not reach cell {{ $labels.cell }}, although its uplink is up"
+          description: The backlog of that cell's groups waits, and the site's lease there is running down.
+          runbook: docs/operate/alerts.md#concordatsitecellunreachable
       - alert: ConcordatSiteDiskLow
         expr: concordat_gateway_disk_free_bytes < 536870912 and concordat_gateway_line_up
         for: 5m

@@ -34,8 +34,8 @@ enum Command {
     /// Run a gateway without a cluster. It serves only DiMLS groups, and syncs with other gateways whenever
     /// they are reachable.
     Mesh(Box<cli::Mesh>),
-    /// Administer a running site gateway (one with --away-days): list unreported changes, or revoke a device.
-    /// Works without a connection to the cluster.
+    /// Administer a running gateway of a site (--away-days) or of a region that is cut off: list unreported changes, or revoke a device.
+    /// Works without the directory's quorum.
     Site(site_admin::SiteCommand),
 }
 

@@ -44,13 +44,13 @@ impl People for Api {
         &self,
         request: Request<pb::ListGroupsOfDeviceRequest>,
     ) -> Result<Response<pb::ListGroupsOfDeviceResponse>, Status> {
-        let (caller, pb::ListGroupsOfDeviceRequest { client_id, page_token }) =
+        let (caller, pb::ListGroupsOfDeviceRequest { client_id, page_token, allow_partial }) =
             (self.client(&request)?, request.into_inner());
         self.meter.read(&caller)?;
-        let page = pb::ListGroupsRequest { page_token, max_groups: 0 };
-        let pb::ListGroupsResponse { groups, next_page_token } =
+        let page = pb::ListGroupsRequest { page_token, max_groups: 0, allow_partial };
+        let pb::ListGroupsResponse { groups, next_page_token, missing_cells } =
             self.delivery.list_groups(&own_device(&caller, client_id)?, page).await?;
-        Ok(Response::new(pb::ListGroupsOfDeviceResponse { groups, next_page_token }))
+        Ok(Response::new(pb::ListGroupsOfDeviceResponse { groups, next_page_token, missing_cells }))
     }
 
     async fn revoke_device(
@@ -96,7 +96,7 @@ impl People for Api {
         &self,
         request: Request<pb::ListOwnGroupsRequest>,
     ) -> Result<Response<pb::ListOwnGroupsResponse>, Status> {
-        Ok(Response::new(self.own_groups(&self.client(&request)?, request.into_inner().page_token).await?))
+        Ok(Response::new(self.own_groups(&self.client(&request)?, request.into_inner()).await?))
     }
 
     async fn answer_group(

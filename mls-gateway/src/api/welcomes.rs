@@ -229,7 +229,14 @@ impl Api {
         }
         self.meter.submission(&client)?;
         let mut left = 0_u32;
+        // A client processes its Welcomes one by one, so a cell that cannot write must not hold up those of the others.
+        let board = &self.cluster.board;
+        let is_writable =
+            |shard| !board.cells.exist() || (self.check_mode(shard).is_ok() && !board.is_full(shard));
         for (shard, position) in places {
+            if !is_writable(shard) {
+                continue;
+            }
             let ack = AckWelcomes { client_id: client.to_bytes(), position };
             let command = Command { command: Some(command::Command::AckWelcomes(ack)) };
             // A Welcome that is not acknowledged only comes again, and must not hold up those of a site's branches.

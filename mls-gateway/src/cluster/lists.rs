@@ -1,5 +1,7 @@
 //! Reads that span all data shards, and so all cells: a client's Welcomes and its groups.
 
+use std::collections::BTreeSet;
+
 use concordat_proto::{
     log::v1::{InboxCursor, PendingWelcome},
     ordering::v1::{self as pb, ClientGroup},
@@ -9,6 +11,13 @@ use group_log::ClientId;
 
 use super::{Reader, ask::Route, modes::Mode, pool::NodeClient, read::unknown_if_old};
 use crate::{error::GatewayError, limits::FIRST_DATA_SHARD};
+
+/// The cells that a list of groups has skipped. A list never lacks a cell without naming it here.
+pub(crate) struct MissingCells {
+    /// If false, the list fails at a cell that does not answer.
+    pub is_allowed: bool,
+    pub names: BTreeSet<String>,
+}
 
 impl Reader {
     /// The first Welcomes after `cursor` in each cell; none if there are no more. A cell that does not answer is skipped if another one
@@ -39,13 +48,13 @@ impl Reader {
         Ok(pages.into_iter().flat_map(|page| page.welcomes).collect())
     }
 
-    /// Groups that a client came into after `after`; none if there are no more. Fails at a cell that does not answer.
-    pub async fn groups(
+    /// Groups that a client came into after `after`; none if there are no more.
+    pub(crate) async fn groups(
         &self,
         client_id: &ClientId,
         mut after: Option<ClientGroup>,
-        max_groups: u32,
-        linearizable: bool,
+        (max_groups, linearizable): (u32, bool),
+        missing: &mut MissingCells,
     ) -> Result<Vec<ClientGroup>, GatewayError> {
         let call = |mut client: NodeClient, request| async move { client.list_groups(request).await };
         loop {
@@ -59,7 +68,8 @@ impl Reader {
                 linearizable,
                 last_shard,
             };
-            let groups = self.pool.ask(route, request, call).await?.groups;
+            let groups =
+                self.read_run(route, last_shard, missing, self.pool.ask(route, request, call)).await?.groups;
             after = self.start_after(last_shard);
             if !groups.is_empty() || after.is_none() {
                 return Ok(groups);
@@ -67,11 +77,12 @@ impl Reader {
         }
     }
 
-    /// The groups of a client's person after `after`. Fails at a cell that does not answer.
+    /// The groups of a client's person after `after`.
     pub(crate) async fn own_groups(
         &self,
         client: &ClientId,
         mut after: Option<ClientGroup>,
+        missing: &mut MissingCells,
     ) -> Result<pb::ListOwnGroupsResponse, GatewayError> {
         let call = |mut client: NodeClient, request| async move {
             unknown_if_old(client.list_own_groups(request).await)
@@ -81,11 +92,42 @@ impl Reader {
                 return Ok(Default::default());
             };
             let request = pb::ListOwnGroupsRequest { client_id: client.to_bytes(), after, last_shard };
-            let page = self.pool.ask(route, request, call).await?;
+            let page = self.read_run(route, last_shard, missing, self.pool.ask(route, request, call)).await?;
             after = page.last.or_else(|| self.start_after(last_shard));
             if !page.groups.is_empty() || after.is_none() {
                 return Ok(pb::ListOwnGroupsResponse { groups: page.groups, last: after });
             }
+        }
+    }
+
+    /// Begins a list. It may skip cells only if the caller allows that and some cell is available.
+    pub(crate) async fn missing_cells(&self, allow_partial: bool) -> MissingCells {
+        self.pool.until_cells_are_known().await;
+        let catalogue = self.pool.board().cells.catalogue().filter(|_| allow_partial).unwrap_or_default();
+        let is_allowed =
+            catalogue.live_shards().any(|shard| self.pool.modes.of(shard.shard) != Mode::Unavailable);
+        MissingCells { is_allowed, names: BTreeSet::new() }
+    }
+
+    /// Reads consecutive shards of one cell. If the cell is unavailable and may be skipped, it is added to `missing` and the page is empty.
+    async fn read_run<A: Default>(
+        &self,
+        route: Route,
+        last_shard: u32,
+        missing: &mut MissingCells,
+        read: impl Future<Output = Result<A, GatewayError>>,
+    ) -> Result<A, GatewayError> {
+        let catalogue = self.pool.board().cells.catalogue().filter(|_| missing.is_allowed);
+        let cell = catalogue.and_then(|catalogue| Some(catalogue.shard(route.shard)?.cell.clone()));
+        let is_available =
+            (route.shard..=last_shard).all(|shard| self.pool.modes.of(shard) != Mode::Unavailable);
+        let page = if is_available || cell.is_none() { read.await } else { Err(GatewayError::NoQuorum) };
+        match (page, cell) {
+            (Err(GatewayError::NoQuorum | GatewayError::Unreachable(_)), Some(cell)) => {
+                missing.names.insert(cell);
+                Ok(A::default())
+            }
+            (page, _) => page,
         }
     }
 

@@ -33,6 +33,7 @@ pub(crate) use follow::InboxSink;
 pub(crate) use followed::{FollowedGroup, GroupSink};
 use futures::{Stream, stream};
 use group_log::{GroupId, fork::GatewayId};
+pub(crate) use lists::MissingCells;
 pub(crate) use locate::{Locator, choose_shard};
 pub(crate) use pool::Pool;
 pub(crate) use prefetch::Prefetched;

@@ -1,6 +1,7 @@
 //! Connections to every ordering node that is known.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeMap,
     sync::{
         Arc,
@@ -31,9 +32,9 @@ use super::{
 use crate::{
     error::GatewayError,
     limits::{
-        CLUSTER_CONNECTION_WINDOW, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_STREAM_WINDOW, DIRECTORY_SHARD,
-        KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, NODES_MAX, QUORUM_REPORT_TTL, RECONNECT_PAUSE,
-        SITE_CONNECTION_WINDOW, SITE_QUORUM_INTERVAL, SITE_SILENCE_MAX, SITE_STREAM_WINDOW,
+        CLUSTER_CONNECTION_WINDOW, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_STREAM_WINDOW, COPY_CHECK_INTERVAL,
+        DIRECTORY_SHARD, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, NODES_MAX, QUORUM_REPORT_TTL,
+        RECONNECT_PAUSE, SITE_CONNECTION_WINDOW, SITE_QUORUM_INTERVAL, SITE_SILENCE_MAX, SITE_STREAM_WINDOW,
     },
     metrics,
 };
@@ -111,6 +112,9 @@ impl Pool {
                 pool.binding.unreachable(address);
             }
         }
+        // The configured nodes may all be in one cell, and down. The stored catalogue names those of the other cells.
+        let stored = pool.board.cells.catalogue().unwrap_or_default();
+        pool.learn(stored.members.iter().map(|member| member.address.clone()).collect());
         pool
     }
 
@@ -230,7 +234,7 @@ impl Pool {
         self.for_shard(DIRECTORY_SHARD)
     }
 
-    /// The same for one shard. With a catalogue, only nodes that have lately reported the shard are listed.
+    /// The same for one shard. With a catalogue, only nodes that have lately reported the shard are listed, the newest copy first.
     pub(super) fn for_shard(&self, shard: u32) -> Vec<Arc<OrderingNode>> {
         let mut nodes: Vec<Arc<OrderingNode>> = self.nodes.lock().values().cloned().collect();
         if nodes.is_empty() {
@@ -242,10 +246,12 @@ impl Pool {
         let now = Instant::now();
         if self.board.cells.exist() {
             nodes.retain(|node| self.board.stores(&node.address, shard, now));
-            nodes.sort_by_cached_key(|node| match &self.uplink {
-                // A site's copy of the directory comes from one node, and would change with it.
-                Some(uplink) => (!uplink.is_home(node), 0),
-                None => (!self.board.reports_quorum(&node.address, shard, now), node.distance.rank()),
+            nodes.sort_by_cached_key(|node| {
+                let distance = self
+                    .uplink
+                    .as_ref()
+                    .map_or(node.distance.rank(), |uplink| (!uplink.is_home(node)).into());
+                (Reverse(self.board.freshness(&node.address, shard, now)), distance)
             });
         } else {
             nodes.sort_by_key(|node| (!self.board.is_current(&node.address, now), node.distance.rank()));
@@ -256,6 +262,24 @@ impl Pool {
     /// The first node of [`Pool::for_shard`].
     pub(super) fn best_for(&self, shard: u32) -> Option<Arc<OrderingNode>> {
         self.for_shard(shard).into_iter().next()
+    }
+
+    /// At a site: the configured node that is connected, if one is.
+    pub(super) fn home(&self) -> Option<Arc<OrderingNode>> {
+        let uplink = self.uplink.as_ref()?;
+        self.by_preference().into_iter().find(|node| uplink.is_home(node))
+    }
+
+    /// Completes when another node has a newer copy of the directory than this one.
+    pub(super) async fn until_outdated(&self, node: &OrderingNode) {
+        let freshness =
+            |node: &OrderingNode| self.board.freshness(&node.address, DIRECTORY_SHARD, Instant::now());
+        loop {
+            sleep(COPY_CHECK_INTERVAL).await;
+            if self.best_for(DIRECTORY_SHARD).is_some_and(|best| freshness(&best) > freshness(node)) {
+                return;
+            }
+        }
     }
 
     /// A site never waits for its line.

@@ -105,7 +105,8 @@ impl QuorumBoard {
             }
             named.push(shard.leader_address.clone());
         }
-        let known = board.reports.contains_key(from);
+        let is_same = |before: &Report| full_shards(&before.shards).eq(full_shards(&shards));
+        let known = board.reports.get(from).is_some_and(is_same);
         board.heard.insert(from.to_owned(), now);
         board.reports.insert(from.to_owned(), Report { fresh_until: now + self.ttl, shards });
         drop(board);
@@ -158,6 +159,30 @@ impl QuorumBoard {
         board.reports.get(address).is_some_and(|report| report.is_fresh(now) && report.quorum_of(shard))
     }
 
+    /// How new a node's copy of a shard is. All current copies rank the same, and above all others.
+    pub(super) fn freshness(&self, address: &str, shard: u32, now: Instant) -> u64 {
+        let board = self.state.lock();
+        let copy = board
+            .reports
+            .get(address)
+            .filter(|report| report.is_fresh(now))
+            .and_then(|report| report.shards.get(&shard));
+        copy.map_or(0, |copy| if copy.has_quorum { u64::MAX } else { copy.applied_index })
+    }
+
+    /// Whether the shard has a quorum that refuses submissions, because its disks are full.
+    pub(crate) fn is_full(&self, shard: u32) -> bool {
+        let (board, now) = (self.state.lock(), Instant::now());
+        board.reports.values().any(|r| r.is_fresh(now) && r.shards.get(&shard).is_some_and(|s| s.is_full))
+    }
+
+    /// Completes when the shard [is full](Self::is_full).
+    pub(crate) async fn until_full(&self, shard: u32) {
+        // `self` holds the sender.
+        let mut changes = self.changes();
+        while !self.is_full(shard) && changes.changed().await.is_ok() {}
+    }
+
     /// The address of the node that is believed to lead a shard.
     pub fn leader(&self, shard: u32) -> Option<String> {
         self.state.lock().leaders.get(&shard).and_then(|l| l.address.clone())
@@ -185,7 +210,7 @@ impl QuorumBoard {
         }
     }
 
-    /// Completes when a leader changes or a node reports for the first time.
+    /// Completes when a leader changes, a shard fills up or gets room, or a node reports for the first time.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -247,6 +272,10 @@ impl QuorumBoard {
     }
 }
 
+fn full_shards(shards: &BTreeMap<u32, ShardQuorum>) -> impl Iterator<Item = u32> + '_ {
+    shards.values().filter(|shard| shard.is_full).map(|shard| shard.shard)
+}
+
 impl Report {
     fn is_fresh(&self, now: Instant) -> bool {
         now <= self.fresh_until
@@ -274,7 +303,7 @@ mod tests {
             leader_address: leader.into(),
             has_quorum,
             quorum_age_ms: 0,
-            leader_site: String::new(),
+            ..ShardQuorum::default()
         };
         QuorumState { node_id: 1, cluster_id: "c".into(), shards: vec![shard], ..QuorumState::default() }
     }
@@ -416,5 +445,33 @@ mod tests {
         assert!(!board.has_quorum(1, now + QUORUM_REPORT_TTL * 2));
         board.forget("a");
         assert!(!board.has_quorum(1, now) && board.is_current("b", now));
+    }
+
+    #[tokio::test]
+    async fn a_current_copy_ranks_first_and_then_the_one_that_has_applied_most() {
+        let (board, now) = (QuorumBoard::with_ttl(QUORUM_REPORT_TTL), Instant::now());
+        for (node, has_quorum, applied_index) in
+            [("old", false, 5), ("current", true, 0), ("newer", false, 9)]
+        {
+            let mut state = state(1, "a", has_quorum);
+            state.shards[0].applied_index = applied_index;
+            board.report(node, state, now);
+        }
+        let ranks = ["silent", "old", "newer", "current"].map(|node| board.freshness(node, 1, now));
+        assert!(ranks.is_sorted_by(|a, b| a < b), "{ranks:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_call_learns_that_a_shard_has_filled_up() {
+        let (board, now) = (QuorumBoard::with_ttl(QUORUM_REPORT_TTL), Instant::now());
+        let mut full = state(1, "a", true);
+        board.report("a", full.clone(), now);
+        let mut waiting = std::pin::pin!(board.until_full(1));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        full.shards[0].is_full = true;
+        board.report("a", full, now);
+        assert!(futures::poll!(&mut waiting).is_ready() && !board.is_full(0));
+        board.report("a", state(1, "a", true), now);
+        assert!(!board.is_full(1));
     }
 }

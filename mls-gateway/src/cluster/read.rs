@@ -390,13 +390,31 @@ impl Reader {
         };
         self.ask(
             linearizable,
-            pb::ReadAccountsRequest { reader: reader.to_bytes(), people, linearizable },
+            pb::ReadAccountsRequest {
+                reader: reader.to_bytes(),
+                people,
+                linearizable,
+                with_own_account: false,
+            },
             call,
         )
         .await
     }
 
-    /// The restrictions after the one with the number `after`, from the first node that answers.
+    /// A person's encoded account, from the newest copy of the directory that answers.
+    pub(crate) async fn copied_account(&self, person: &ClientId) -> Result<Bytes, GatewayError> {
+        let (reader, people) = (person.to_bytes(), vec![person.to_bytes()]);
+        let request = pb::ReadAccountsRequest { reader, people, linearizable: false, with_own_account: true };
+        let call = |mut client: NodeClient, request| async move { client.read_accounts(request).await };
+        let account = self.ask(false, request, call).await?.own_account;
+        if account.is_empty() {
+            Err(GatewayError::Protocol("it is too old to return an account"))
+        } else {
+            Ok(account)
+        }
+    }
+
+    /// The restrictions after the one with the number `after`, from the newest copy of the directory that answers.
     pub(crate) async fn restrictions(
         &self,
         after: u64,
@@ -407,23 +425,19 @@ impl Reader {
             Some(_) => (SITE_POLL_INTERVAL.as_millis() as u32, SITE_POLL_INTERVAL + SITE_SILENCE_MAX),
             None => (0, self.pool.timeouts.read),
         };
-        loop {
+        let request = pb::ReadRestrictionsRequest { after, waits, wait_ms, with_generations: true };
+        'choose: loop {
             let mut changes = self.pool.board().changes();
             let nodes = self.pool.by_preference();
-            for node in &nodes {
+            for (rank, node) in nodes.iter().enumerate() {
                 let mut client = node.client.clone();
-                if let Ok(Ok(page)) = timeout(
-                    limit,
-                    client.read_restrictions(pb::ReadRestrictionsRequest {
-                        after,
-                        waits,
-                        wait_ms,
-                        with_generations: true,
-                    }),
-                )
-                .await
-                {
-                    return Ok(page.into_inner());
+                tokio::select! {
+                    biased;
+                    answer = timeout(limit, client.read_restrictions(request)) => if let Ok(Ok(page)) = answer {
+                        return Ok(page.into_inner());
+                    },
+                    // A site's call lasts for minutes. Later nodes are asked only because the better ones have failed.
+                    () = self.pool.until_outdated(node), if rank == 0 || self.pool.uplink.is_some() => continue 'choose,
                 }
             }
             if !nodes.is_empty() {
@@ -438,7 +452,9 @@ impl Reader {
         &self,
         requests: impl futures::Stream<Item = pb::WatchDirectoryRequest> + Send + 'static,
     ) -> Result<tonic::Streaming<pb::WatchDirectoryResponse>, Status> {
-        let node = self.pool.best_for(DIRECTORY_SHARD).ok_or(GatewayError::NoQuorum)?;
+        // The copy covers the groups of the node's cell, so it would change with the node.
+        let node =
+            self.pool.home().or_else(|| self.pool.best_for(DIRECTORY_SHARD)).ok_or(GatewayError::NoQuorum)?;
         Ok(node.client.clone().watch_directory(requests).await?.into_inner())
     }
 

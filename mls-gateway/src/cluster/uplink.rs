@@ -26,7 +26,7 @@ use super::{
 };
 use crate::limits::{
     CELL_METRICS_INTERVAL, DIRECTORY_SHARD, RECONNECT_PAUSE, SITE_CUT_OFF_AFTER, SITE_NO_QUORUM_MAX,
-    SITE_RECONNECT_PAUSE_MAX,
+    SITE_OTHER_CELLS_PAUSE, SITE_RECONNECT_PAUSE_MAX,
 };
 
 /// What a site knows of its line.
@@ -37,8 +37,8 @@ pub(crate) struct Uplink {
     max_away_hours: AtomicU32,
     /// When a connection broke or could not be made, unless there has been one since.
     down_since: Mutex<Option<Instant>>,
-    /// The address of the configured node that was last connected.
-    home: Mutex<String>,
+    /// The last connection to a configured node.
+    home: Mutex<Weak<OrderingNode>>,
 }
 
 impl Uplink {
@@ -53,7 +53,7 @@ impl Uplink {
     }
 
     pub(super) fn is_home(&self, node: &OrderingNode) -> bool {
-        *self.home.lock() == node.address
+        self.home.lock().as_ptr() == std::ptr::from_ref(node)
     }
 
     /// Whether the line has been down for longer than it takes to connect to another node.
@@ -161,23 +161,44 @@ async fn keep_cell_connected(weak: Weak<Pool>, cell: String, rng: Randomness) {
     loop {
         let Some(pool) = weak.upgrade() else { return };
         let cells = &pool.board().cells;
-        // Dialling costs bytes, so only the first connection probes whether the line is up.
-        let is_up =
-            pool.uplink.iter().any(|uplink| pool.by_preference().iter().any(|node| uplink.is_home(node)));
-        let catalogue = cells.catalogue().unwrap_or_default();
-        let is_missing = catalogue.shards_of(&cell).any(|shard| pool.for_shard(shard).is_empty());
-        let is_wanted = is_up && is_missing && !cells.needs_restart(&cell);
-        let nodes: Vec<_> = catalogue.members.iter().filter(|node| node.cell == cell && is_wanted).collect();
+        let (catalogue, has_home) = (cells.catalogue().unwrap_or_default(), pool.home().is_some());
+        let missing = catalogue.shards_of(&cell).find(|shard| pool.for_shard(*shard).is_empty());
+        let missing = missing.filter(|_| !cells.needs_restart(&cell));
+        let mut nodes: Vec<_> = catalogue.members.iter().filter(|node| node.cell == cell).collect();
+        // `keep_connected` is dialling these.
+        nodes.retain(|node| has_home || !pool.configured.contains(&node.address));
         drop(pool);
-        let Some(next) = nodes.get(attempts % nodes.len().max(1)) else {
+        let Some((shard, next)) = missing.zip(nodes.get(attempts % nodes.len().max(1))) else {
             backoff.reset();
             sleep(CELL_METRICS_INTERVAL).await;
             continue;
         };
         let began = Instant::now();
-        if let Some(connection) = connect(&weak, &next.address).await {
+        let connection = if has_home {
+            connect(&weak, &next.address).await
+        } else {
+            // Either the line is down, and dialling only costs bytes, or the configured nodes are, and this cell must not wait for them.
+            let rarely = async {
+                sleep(SITE_OTHER_CELLS_PAUSE).await;
+                connect(&weak, &next.address).await
+            };
+            tokio::select! {
+                biased;
+                () = until_home_stores(&weak, DIRECTORY_SHARD) => {
+                    backoff.reset();
+                    continue;
+                }
+                connection = rarely => connection,
+            }
+        };
+        if let Some(connection) = connection {
             let node = Arc::clone(&connection.node);
-            connection.serve(&weak, false).await;
+            tokio::select! {
+                biased;
+                _ = connection.serve(&weak, false) => {}
+                // One connection to a cell is enough.
+                () = until_home_stores(&weak, shard), if !has_home => {}
+            }
             weak.upgrade().inspect(|pool| pool.disconnect(&node));
         }
         // After a long connection the same node is tried first, because it has the pieces of an interrupted upload.
@@ -187,6 +208,16 @@ async fn keep_cell_connected(weak: Weak<Pool>, cell: String, rng: Randomness) {
             attempts += 1;
         }
         sleep_until(began + backoff.next_delay(&rng)).await;
+    }
+}
+
+/// Completes when a configured node that stores the shard is connected.
+async fn until_home_stores(pool: &Weak<Pool>, shard: u32) {
+    let stores = |pool: Arc<Pool>| {
+        pool.home().is_some_and(|home| pool.board().stores(&home.address, shard, Instant::now()))
+    };
+    while !pool.upgrade().is_some_and(stores) {
+        sleep(CELL_METRICS_INTERVAL).await;
     }
 }
 
@@ -236,7 +267,7 @@ impl Connection {
                     uplink.max_away_hours.store(max_away_hours, Ordering::Relaxed);
                     if is_home {
                         *uplink.down_since.lock() = None;
-                        uplink.home.lock().clone_from(&node.address);
+                        *uplink.home.lock() = Arc::downgrade(&node);
                     }
                     (was_listed, state.catalogue) = (true, catalogue.take());
                     if pool.list(&node) && is_home {

@@ -7,7 +7,7 @@ use concordat_proto::{
     convert,
     gateway::v1::{
         AnswerGroupRequest, GetAccountResponse, ListGoneMembersRequest, ListGoneMembersResponse,
-        ListOwnGroupsResponse, WriteRecordRequest,
+        ListOwnGroupsRequest, ListOwnGroupsResponse, WriteRecordRequest,
     },
     log::v1::{AccountRecord, Participation, Reason},
     ordering::v1::{AnswerGroup, Command, WriteRecord, change_account::Change, command},
@@ -83,7 +83,7 @@ impl Delivery {
             .map_err(|denied| GatewayError::Refused(convert::refused(Reason::TooLarge, denied, [])))?;
         let (device, record) =
             (Some(presented(&who.presented(), None)), Some(AccountRecord { key, value, version }));
-        self.directory.until_reported(Some(&[who.client.person()])).await?;
+        self.directory.until_reported(&[who.client.person()]).await?;
         self.change_in(DIRECTORY_SHARD, command::Command::WriteRecord(WriteRecord { device, record })).await
     }
 
@@ -99,12 +99,15 @@ impl Delivery {
     pub(crate) async fn own_groups(
         &self,
         client: &ClientId,
-        page_token: Bytes,
+        ListOwnGroupsRequest { page_token, allow_partial }: ListOwnGroupsRequest,
     ) -> Result<ListOwnGroupsResponse, GatewayError> {
         self.meter.read(client)?;
-        self.cluster.modes.unavailable().into_iter().try_for_each(|shard| self.check_mode(shard))?;
+        let mut missing = self.cluster.reader.missing_cells(allow_partial).await;
+        if !missing.is_allowed {
+            self.cluster.modes.unavailable().into_iter().try_for_each(|shard| self.check_mode(shard))?;
+        }
         // Clients read this before they revoke a device or take in Welcomes, which a site does by itself.
-        let read = self.cluster.reader.own_groups(client, page_after(page_token)?);
+        let read = self.cluster.reader.own_groups(client, page_after(page_token)?, &mut missing);
         let page = self.cluster.probe.unless_late(read).await.ok_or(GatewayError::CutOff)??;
         let mut groups = page.groups;
         // Without access control no gateway tells the cluster who departs, and nothing would keep a device from joining again.
@@ -116,7 +119,11 @@ impl Delivery {
             }
         }
         let next_page_token = page.last.map(|last| last.encode_to_vec()).unwrap_or_default().into();
-        Ok(ListOwnGroupsResponse { groups, next_page_token })
+        Ok(ListOwnGroupsResponse {
+            groups,
+            next_page_token,
+            missing_cells: missing.names.into_iter().collect(),
+        })
     }
 
     pub(crate) async fn answer_group(

@@ -90,12 +90,13 @@ impl Delivery {
         self.choose_among(id, shards.into_iter().filter(|shard| self.cluster.is_in_own_region(*shard)))
     }
 
-    /// Prefers shards that are led from this gateway's site, and in a region with several cells those that have a quorum.
+    /// Prefers shards that are led from this gateway's site, and in a region with several cells those that have a quorum and room.
     fn choose_among(&self, id: &GroupId, shards: impl Iterator<Item = u32>) -> Option<u32> {
         let (board, mut shards) = (&self.cluster.board, Vec::from_iter(shards));
-        let is_ordered = |shard: &u32| self.cluster.modes.of(*shard) == Mode::Ordered;
-        if board.cells.exist() && shards.iter().any(is_ordered) {
-            shards.retain(is_ordered);
+        let is_writable =
+            |shard: &u32| self.cluster.modes.of(*shard) == Mode::Ordered && !board.is_full(*shard);
+        if board.cells.exist() && shards.iter().any(is_writable) {
+            shards.retain(is_writable);
         }
         choose_shard(
             id,

@@ -88,7 +88,7 @@ impl Delivery {
         let malformed = || GatewayError::Protocol("a create lacks its author or its content");
         let author = group_log::ClientId::new(entry.author).map_err(|_| malformed())?;
         let content = entry.content.and_then(|content| content.content).ok_or_else(malformed)?;
-        self.directory.until_reported(Some(&[author.person()])).await?;
+        self.directory.until_reported(&[author.person()]).await?;
         let assigned = self.assign(id, group.shard, Bytes::new()).await?;
         let create = GroupSubmission {
             facts: entry.facts,

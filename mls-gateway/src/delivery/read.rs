@@ -17,7 +17,7 @@ use prost::Message;
 use super::{Delivery, Group, group_id, subscription::canonical};
 use crate::{
     access::Freshness,
-    cluster::{HeadAnswer, LogReader},
+    cluster::{HeadAnswer, LogReader, MissingCells},
     error::GatewayError,
     limits::{LISTED_GROUPS_AT_ONCE, LISTED_GROUPS_MAX, READ_DEADLINE, READ_PAGE_DEFAULT, READ_PAGE_MAX},
     mls,
@@ -170,10 +170,11 @@ impl Delivery {
         // A device takes this for all of its groups, so a node that lags must not answer from what it has. Without a quorum nothing better
         // can be had.
         let has_quorum = || self.cluster.modes.unavailable().is_empty();
-        let linearizable = has_quorum();
-        match self.list(client, after.clone(), max, linearizable).await {
+        let mut missing = self.cluster.reader.missing_cells(request.allow_partial).await;
+        let linearizable = missing.is_allowed || has_quorum();
+        match self.list(client, after.clone(), (max, linearizable), &mut missing).await {
             Err(error) if error.is_unreached() && linearizable && !has_quorum() => {
-                self.list(client, after, max, false).await
+                self.list(client, after, (max, missing.is_allowed), &mut missing).await
             }
             page => page,
         }
@@ -183,10 +184,10 @@ impl Delivery {
         &self,
         client: &ClientId,
         after: Option<ClientGroup>,
-        max: u32,
-        linearizable: bool,
+        (max, linearizable): (u32, bool),
+        missing: &mut MissingCells,
     ) -> Result<ListGroupsResponse, GatewayError> {
-        let joined = self.cluster.reader.groups(client, after, max, linearizable).await?;
+        let joined = self.cluster.reader.groups(client, after, (max, linearizable), missing).await?;
         let last = joined.last().map(ClientGroup::encode_to_vec).unwrap_or_default();
         let groups = stream::iter(joined).map(|group| self.listed(client, group.group_id, linearizable));
         // A group may be deleted between the list and the look at it.
@@ -198,6 +199,7 @@ impl Delivery {
         Ok(ListGroupsResponse {
             groups: groups.into_iter().flatten().collect(),
             next_page_token: last.into(),
+            missing_cells: missing.names.iter().cloned().collect(),
         })
     }
 

@@ -151,9 +151,9 @@ impl Delivery {
         found
     }
 
-    /// Tells the members at a site when one of them has a new or a revoked device there. Never returns.
+    /// Tells the members here when one of them has a new or a revoked device that only this gateway knows of. Never returns.
     pub(crate) async fn signal_new_devices(self: Arc<Self>) {
-        let Some(site) = &self.directory.site else { return };
+        let Some(site) = &self.directory.local else { return };
         let mut news = std::pin::pin!(lossy(site.news()).ready_chunks(SIGNALS_QUEUED));
         while let Some(people) = news.next().await {
             for (id, members) in self.groups_with(&people.into_iter().collect()).await {

@@ -216,7 +216,7 @@ async fn write_all(
                 return;
             }
             if end.is_some_and(|end| group.log_seq().is_ok_and(|seq| seq >= end)) {
-                group.live.send_if_modified(|live| !std::mem::replace(live, true));
+                group.set_live().await;
             }
             tokio::select! {
                 () = news => {}
@@ -264,7 +264,7 @@ async fn suspend_until_writable(group: &Group) {
 }
 
 /// Without a node that is in touch with a quorum the log is asked of a gateway that knows one.
-async fn through_another(group: &Group, sink: &Sink, paths: &Paths) {
+async fn through_another(group: &Arc<Group>, sink: &Sink, paths: &Paths) {
     if paths.is_direct(group.shard) || !paths.relay.reaches_quorum(group.shard) {
         return;
     }
@@ -280,7 +280,7 @@ async fn through_another(group: &Group, sink: &Sink, paths: &Paths) {
         begin_again(group, sink);
     }
     if !more {
-        group.live.send_if_modified(|live| !std::mem::replace(live, true));
+        group.set_live().await;
     }
 }
 

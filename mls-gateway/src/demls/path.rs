@@ -13,7 +13,7 @@ use super::relay::Relay;
 use crate::{
     cluster::{Cluster, Final},
     error::GatewayError,
-    limits::SITE_CONNECT_TIMEOUT,
+    limits::{DIRECTORY_SHARD, SITE_CONNECT_TIMEOUT},
 };
 
 /// How often the reports of the nodes are looked at.
@@ -46,6 +46,12 @@ impl Paths {
     /// The quorum of a shard is reached by oneself.
     pub(crate) fn is_direct(&self, shard: u32) -> bool {
         self.direct.borrow().contains(&shard)
+    }
+
+    /// Whether this gateway reaches the cluster by itself. With regions, any one cell is enough.
+    pub(crate) fn is_line_up(&self) -> bool {
+        self.is_direct(DIRECTORY_SHARD)
+            || (self.cluster.board.cells.exist() && !self.direct.borrow().is_empty())
     }
 
     pub fn reaches_quorum(&self, shard: u32) -> bool {

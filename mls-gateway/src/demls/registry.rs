@@ -133,6 +133,11 @@ impl Registry {
         self.groups.lock().len()
     }
 
+    /// Whether a group of this shard is served here.
+    pub(super) fn holds_group_of(&self, shard: u32) -> bool {
+        self.groups.lock().values().any(|served| served.group.shard == shard)
+    }
+
     /// A group that is served here.
     pub fn get(&self, id: &GroupId) -> Option<Arc<Group>> {
         self.groups.lock().get(id).map(|served| Arc::clone(&served.group))

@@ -1,11 +1,12 @@
 //! What operators see of a gateway's backlog and of a site's lease: `/status`, metrics and warnings.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use concordat_proto::ordering::v1::SiteStatus;
+use concordat_proto::ordering::v1::{CellShard, SiteStatus};
 use parking_lot::Mutex;
 use serde::Serialize;
 use service_kit::clock::{SharedClock, ticker};
@@ -15,7 +16,7 @@ use super::{registry::Registry, store::Contact};
 use crate::{
     directory::SiteDirectory,
     limits::{
-        CONTACT_NOTE_INTERVAL, DIRECTORY_SHARD, SITE_STATUS_PAUSE, SITE_STATUS_REPEAT, STATUS_INTERVAL,
+        CONTACT_NOTE_INTERVAL, SITE_CELLS_GRACE, SITE_STATUS_PAUSE, SITE_STATUS_REPEAT, STATUS_INTERVAL,
     },
     metrics,
 };
@@ -40,6 +41,8 @@ pub(crate) struct Snapshot {
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct SiteSnapshot {
     pub line_up: bool,
+    /// Cells without a reachable quorum, although the line is up.
+    pub unreachable_cells: BTreeSet<String>,
     /// At the rate that was measured last, if one was.
     pub backlog_drain_seconds: Option<u64>,
     /// What the site asks for, or less if the nodes cap it.
@@ -86,7 +89,9 @@ pub(crate) async fn watch(
     directory: Option<Arc<SiteDirectory>>,
 ) {
     let mut ticks = ticker(STATUS_INTERVAL);
-    let mut contact = registry.upgrade().and_then(|registry| registry.store().contact().ok().flatten());
+    let mut contacts =
+        Contacts::new(registry.upgrade().and_then(|registry| registry.store().contact().ok().flatten()));
+    let mut up_since = None;
     let (mut noted, mut told, mut warned) =
         (None::<Instant>, (0, Instant::now()), (Vec::new(), Instant::now()));
     loop {
@@ -95,19 +100,37 @@ pub(crate) async fn watch(
         let (now_ms, status) = (clock.now_ms(), registry.status());
         let mut snapshot = backlog(&registry, now_ms).await;
         if let (Some(away), Some(uplink)) = (status.away, registry.paths().cluster.uplink()) {
-            let line_up = registry.paths().is_direct(DIRECTORY_SHARD);
-            if let Some(max_away_hours) = uplink.max_away_hours().filter(|_| line_up) {
-                let now = *contact.insert(Contact { at_ms: now_ms, max_away_hours });
-                if noted.is_none_or(|at| at.elapsed() >= CONTACT_NOTE_INTERVAL)
-                    && registry.store().set_contact(now).is_ok()
-                {
-                    noted = Some(Instant::now());
-                }
+            let (paths, line_up) = (registry.paths(), registry.paths().is_line_up());
+            up_since = line_up.then(|| up_since.unwrap_or_else(Instant::now));
+            let catalogue = paths.cluster.board.cells.catalogue().unwrap_or_default();
+            let (reached, unreached): (Vec<_>, Vec<_>) =
+                catalogue.live_shards().partition(|shard| paths.is_direct(shard.shard));
+            let max_away_hours = uplink.max_away_hours().filter(|_| line_up);
+            if let Some(max_away_hours) = max_away_hours {
+                let shards = |of: &[&CellShard]| Vec::from_iter(of.iter().map(|shard| shard.shard));
+                contacts.renew(
+                    Contact { at_ms: now_ms, max_away_hours },
+                    &shards(&reached),
+                    &shards(&unreached),
+                );
             }
+            let contact = contacts.oldest(|shard| registry.holds_group_of(shard));
+            if let Some(contact) = contact.filter(|_| max_away_hours.is_some())
+                && noted.is_none_or(|at| at.elapsed() >= CONTACT_NOTE_INTERVAL)
+                && registry.store().set_contact(contact).is_ok()
+            {
+                noted = Some(Instant::now());
+            }
+            let is_settled = up_since.is_some_and(|since| since.elapsed() >= SITE_CELLS_GRACE);
             let counts = directory.as_ref().map(|directory| directory.counts()).unwrap_or_default();
             let provisional_groups = registry.provisional.borrow().len();
-            let site = SiteSnapshot {
+            let mut site = SiteSnapshot {
                 line_up,
+                unreachable_cells: unreached
+                    .iter()
+                    .filter(|_| is_settled)
+                    .map(|shard| shard.cell.clone())
+                    .collect(),
                 pending_account_changes: counts.changes,
                 provisional_groups,
                 known_people: counts.people,
@@ -118,6 +141,11 @@ pub(crate) async fn watch(
                     .map(|rate| (snapshot.backlog_bytes as f64 / rate) as u64),
                 ..lease(away, contact, now_ms, certificate.as_ref().map(|expiry| expiry()))
             };
+            if !site.unreachable_cells.is_empty() {
+                site.warnings.push(
+                    "the link is up, but a cell is unreachable and its groups wait: see unreachable_cells in /status, and check that this site reaches the API address of every node",
+                );
+            }
             if site.warnings != warned.0 || warned.1.elapsed() >= SITE_STATUS_REPEAT {
                 site.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
                 warned = (site.warnings.clone(), Instant::now());
@@ -132,13 +160,46 @@ pub(crate) async fn watch(
         let pause = if entries == told.0 { SITE_STATUS_REPEAT } else { SITE_STATUS_PAUSE };
         if is_up && told.1.elapsed() >= pause {
             told = (entries, Instant::now());
-            for group in registry.all() {
-                if group.provisional.is_none() && group.may_fork().await {
-                    group.report_again().await;
-                    break;
-                }
-            }
+            tell_each_cell(&registry).await;
         }
+    }
+}
+
+/// Has one group of each cell send a report, which carries the site's status.
+async fn tell_each_cell(registry: &Registry) {
+    let (catalogue, mut told) =
+        (registry.paths().cluster.board.cells.catalogue().unwrap_or_default(), BTreeSet::new());
+    for group in registry.all() {
+        let cell = catalogue.shard(group.shard).map(|shard| &shard.cell);
+        if !told.contains(&cell) && group.provisional.is_none() && group.may_fork().await {
+            group.report_again().await;
+            told.insert(cell);
+        }
+    }
+}
+
+/// When a site last reached the cluster. Each shard keeps its own lease, which runs down while the site reaches only other cells.
+struct Contacts {
+    last: Option<Contact>,
+    /// For each shard that was not reached at `last`: the last contact before that.
+    unreached: BTreeMap<u32, Contact>,
+}
+
+impl Contacts {
+    fn new(stored: Option<Contact>) -> Self {
+        Self { last: stored, unreached: BTreeMap::new() }
+    }
+
+    fn renew(&mut self, now: Contact, reached: &[u32], unreached: &[u32]) {
+        let before = self.last.replace(now).unwrap_or(now);
+        self.unreached.retain(|shard, _| !reached.contains(shard));
+        unreached.iter().for_each(|shard| _ = self.unreached.entry(*shard).or_insert(before));
+    }
+
+    /// The contact from which the first lease to end is counted. A shard without groups at the site has no lease.
+    fn oldest(&self, has_groups: impl Fn(u32) -> bool) -> Option<Contact> {
+        let leases = self.unreached.iter().filter(|(shard, _)| has_groups(**shard));
+        leases.map(|(_, contact)| *contact).chain(self.last).min_by_key(|contact| contact.at_ms)
     }
 }
 
@@ -213,5 +274,19 @@ mod tests {
         assert!(matches!(on_day(50, 90, 400), (0, warning) if warning.contains("has run out")));
         assert!(matches!(on_day(0, 20, 400), (20, warning) if warning.contains("--max-away-days")));
         assert!(matches!(on_day(0, 90, 30), (45, warning) if warning.contains("certificate")));
+    }
+
+    #[test]
+    fn the_lease_runs_down_in_an_unreached_cell_whose_groups_the_site_holds() {
+        let at = |at_ms| Contact { at_ms, max_away_hours: 24 };
+        let mut contacts = Contacts::new(Some(at(5)));
+        contacts.renew(at(10), &[1], &[2]);
+        contacts.renew(at(20), &[1], &[2]);
+        assert_eq!(contacts.oldest(|_| true), Some(at(5)));
+        assert_eq!(contacts.oldest(|shard| shard == 1), Some(at(20)));
+        contacts.renew(at(30), &[2], &[1]);
+        assert_eq!(contacts.oldest(|_| true), Some(at(20)));
+        contacts.renew(at(40), &[1, 2], &[]);
+        assert_eq!(contacts.oldest(|_| true), Some(at(40)));
     }
 }

@@ -1,12 +1,16 @@
 //! The directory of accounts and KeyPackages. The rest of the gateway reads and changes it only through [`Directory`].
 //!
 //! The cluster answers whenever it does so promptly. Otherwise a site answers from its copy (`site`), and reports the changes later. In a
-//! cluster with regions, a node's copy answers reads while the directory has no quorum.
+//! cluster with regions, a node's copy answers reads while the directory has no quorum. A directory whose disks are full counts
+//! as unavailable, too.
 
 mod site;
 mod verdicts;
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    pin::pin,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -40,6 +44,8 @@ pub(crate) struct Directory {
     /// Set in a gateway that serves DeMLS groups, which may reach the directory only through another one.
     pub paths: OnceLock<Arc<Paths>>,
     pub site: Option<Arc<SiteDirectory>>,
+    /// The changes that this gateway has accepted without the directory: `site`, or elsewhere an operator's revocations.
+    pub local: Option<Arc<SiteDirectory>>,
     pub clock: SharedClock,
 }
 
@@ -57,10 +63,13 @@ impl Directory {
         self.cluster.check_mode(DIRECTORY_SHARD).or_else(|error| self.detour().map(drop).ok_or(error))
     }
 
-    /// Waits until the directory has what this site has accepted for these people, or for everybody: its answers would contradict that.
-    pub(crate) async fn until_reported(&self, people: Option<&[ClientId]>) -> Result<(), GatewayError> {
+    /// Waits until the directory has what this site has accepted for these people: its answers would contradict that.
+    pub(crate) async fn until_reported(&self, people: &[ClientId]) -> Result<(), GatewayError> {
         let Some(site) = self.copy().filter(|site| site.has_unsent(people)) else { return Ok(()) };
         self.check_mode()?;
+        if self.cluster.board.is_full(DIRECTORY_SHARD) {
+            return Err(GatewayError::Unreachable("the disks of the directory's nodes are full".into()));
+        }
         timeout(SITE_READ_DEADLINE, site.until_sent(people)).await.map_err(|_| self.cluster.no_quorum())
     }
 
@@ -74,7 +83,7 @@ impl Directory {
         if let Final::Refused(refused) = outcome { Err(GatewayError::Refused(refused)) } else { Ok(outcome) }
     }
 
-    /// The result of `newest`. In a cluster with a catalogue, that of `copied` if the directory has no quorum.
+    /// The result of `newest`. In a cluster with a catalogue, that of `copied` if the directory has no quorum or is full.
     pub(crate) async fn or_node_copy<T>(
         &self,
         newest: impl Future<Output = Result<T, GatewayError>>,
@@ -84,14 +93,33 @@ impl Directory {
         if !self.cluster.board.cells.exist() {
             return newest.await;
         }
+        let mut newest = pin!(newest);
+        let is_full = tokio::select! {
+            biased;
+            answer = &mut newest => match answer {
+                Err(error) if error.is_unreached() => false,
+                answer => return answer,
+            },
+            () = self.cluster.modes.until_without_quorum(DIRECTORY_SHARD, DIRECTORY_COPY_AFTER) => false,
+            () = self.cluster.board.until_full(DIRECTORY_SHARD) => true,
+        };
+        match Box::pin(copied).await {
+            // The directory's own refusal names the cause.
+            Err(error) if is_full && error.is_unreached() => newest.await,
+            answer => answer,
+        }
+    }
+
+    /// Makes a call for which a site has a substitute. `None` if the line is down or late, or the directory is full.
+    async fn unless_late<T>(
+        &self,
+        call: impl Future<Output = Result<T, GatewayError>>,
+    ) -> Option<Result<T, GatewayError>> {
         tokio::select! {
             biased;
-            answer = newest => if !answer.as_ref().is_err_and(GatewayError::is_unreached) {
-                return answer;
-            },
-            () = self.cluster.modes.until_without_quorum(DIRECTORY_SHARD, DIRECTORY_COPY_AFTER) => {}
+            () = self.cluster.board.until_full(DIRECTORY_SHARD) => None,
+            answer = self.cluster.probe.unless_late(call) => answer,
         }
-        Box::pin(copied).await
     }
 
     /// The cluster's answer about these people; or the site's, if its copy has one and the line is down or late; or that of a node's copy.
@@ -104,11 +132,11 @@ impl Directory {
     ) -> Result<T, GatewayError> {
         let ask = async {
             self.check_mode()?;
-            self.until_reported(Some(people)).await?;
+            self.until_reported(people).await?;
             ask.await
         };
         match self.copy().and_then(copied) {
-            Some(copied) => self.cluster.probe.unless_late(ask).await.unwrap_or(Ok(copied)),
+            Some(copied) => self.unless_late(ask).await.unwrap_or(Ok(copied)),
             None => self.or_node_copy(ask, of_node).await,
         }
     }
@@ -126,14 +154,18 @@ impl Directory {
                 linearizable,
             )
         };
-        self.read(people, ask(true), |site| site.accounts(reader, people), ask(false)).await
+        let mut accounts =
+            self.read(people, ask(true), |site| site.accounts(reader, people), ask(false)).await?;
+        accounts.devices.retain(|device| !self.restrictions.is_revoked_here(&device.client_id));
+        Ok(accounts)
     }
 
     /// The devices of a client's person, and the people whom it has blocked.
     pub(crate) async fn own_account(&self, client: &ClientId) -> Result<GetAccountResponse, GatewayError> {
         let ask = |linearizable| async move {
-            let ReadAccountsResponse { devices, blocked } =
+            let ReadAccountsResponse { mut devices, blocked, .. } =
                 self.cluster.reader.accounts(client, vec![client.person().to_bytes()], linearizable).await?;
+            devices.retain(|device| !self.restrictions.is_revoked_here(&device.client_id));
             Ok(GetAccountResponse { devices, blocked, blocked_is_partial: false })
         };
         self.read(&[client.person()], ask(true), |site| site.own_account(client), ask(false)).await
@@ -187,7 +219,7 @@ impl Directory {
             self.change_in_cluster(device, change.clone()).await?;
             Ok(is_known || site.refresh(&person).await)
         };
-        match self.cluster.probe.unless_late(direct).await.transpose()? {
+        match self.unless_late(direct).await.transpose()? {
             Some(true) => Ok(()),
             // It is done. The copy must have it all the same, and to report it again changes nothing.
             Some(false) => site.accept(&person, Some(device), request).await.map(drop).or(Ok(())),
@@ -202,7 +234,7 @@ impl Directory {
         device: &Presented,
         change: Option<Change>,
     ) -> Result<(), GatewayError> {
-        self.until_reported(Some(&[device.client.person()])).await?;
+        self.until_reported(&[device.client.person()]).await?;
         let command = command::Command::ChangeAccount(presented(device, change));
         let Final::AccountChanged(changed) = self.submit(command).await? else { return Err(UNEXPECTED) };
         // It is done, also if this gateway reaches the cluster through another one and does not hear of it.
@@ -226,7 +258,7 @@ impl Directory {
             site.refresh(&person).await;
             Ok(uploaded)
         };
-        match self.cluster.probe.unless_late(copied).await {
+        match self.unless_late(copied).await {
             Some(uploaded) => uploaded,
             None if site.accept(&person, Some(device), Request::Upload(upload.clone())).await? => {
                 let GetKeyPackageStatusResponse { one_time_left, has_last_resort, .. } =
@@ -242,7 +274,7 @@ impl Directory {
         person: &ClientId,
         upload: UploadKeyPackages,
     ) -> Result<KeyPackagesUploaded, GatewayError> {
-        self.until_reported(Some(std::slice::from_ref(person))).await?;
+        self.until_reported(std::slice::from_ref(person)).await?;
         match self.submit(command::Command::UploadKeyPackages(upload)).await? {
             Final::KeyPackagesUploaded(uploaded) => Ok(uploaded),
             _ => Err(UNEXPECTED),

@@ -134,7 +134,12 @@ impl Directory {
     }
 
     async fn ask(&self, queries: BTreeSet<KeyQuery>) -> Result<Vec<(KeyQuery, KeyCheck)>, GatewayError> {
-        self.until_reported(None).await?;
+        // A verdict depends only on the account of the key's owner, so the pending changes of other people delay nothing.
+        let owners = Vec::from_iter(queries.iter().map(|query| query.client.person()));
+        let reported = self.until_reported(&owners).await;
+        if !self.copy().is_some_and(|site| site.has_only_uploads(&owners)) {
+            reported.clone()?;
+        }
         let (queries, mut checks): (Vec<_>, _) = (queries.into_iter().collect(), Vec::new());
         for part in queries.chunks(KEYS_CHECKED_AT_ONCE) {
             let key = |query: &KeyQuery| SignatureKey {
@@ -147,6 +152,10 @@ impl Directory {
                 Some(relay) => Box::pin(relay.key_verdicts(keys)).await?,
                 None => self.cluster.reader.key_verdicts(keys).await?,
             };
+            // An upload that the directory lacks can prove a key, but cannot refute one.
+            if !verdicts.iter().all(|verdict| verdict.is_uploaded) {
+                reported.clone()?;
+            }
             checks.extend(verdicts.into_iter().map(check));
         }
         Ok(queries.into_iter().zip(checks).collect())

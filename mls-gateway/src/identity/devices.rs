@@ -33,7 +33,7 @@ const SECRET_BYTES: std::ops::RangeInclusive<usize> = 32..=128;
 /// The accounts in which a device was revoked, all of them: so no call waits for the cluster, and none is let in for lack of it.
 pub(crate) struct Restrictions {
     by_person: RwLock<HashMap<Digest, Restriction>>,
-    /// At a site: accounts as its copy of the directory has them, while that is ahead.
+    /// Accounts as a site or an operator has changed them here, while that is ahead of the directory.
     local: RwLock<HashMap<Digest, LocalRestriction>>,
     /// Rises with every change.
     version: AtomicU64,
@@ -41,6 +41,8 @@ pub(crate) struct Restrictions {
     changed: [watch::Sender<()>; 256],
     last: AtomicU64,
     advanced: watch::Sender<()>,
+    /// The number up to which they are on this gateway's disk, too.
+    on_disk: watch::Sender<u64>,
     /// Calls wait for this after a start.
     pub(crate) loaded: CancellationToken,
 }
@@ -57,9 +59,18 @@ pub(crate) struct LocalRestriction {
 impl Restrictions {
     /// None yet.
     pub(crate) fn new() -> Arc<Self> {
-        let (by_person, local, version, last, loaded) = Default::default();
+        let (by_person, local, version, last, on_disk, loaded) = Default::default();
         let changed = std::array::from_fn(|_| watch::Sender::new(()));
-        Arc::new(Self { by_person, local, version, changed, last, advanced: watch::Sender::new(()), loaded })
+        Arc::new(Self {
+            by_person,
+            local,
+            version,
+            changed,
+            last,
+            advanced: watch::Sender::new(()),
+            on_disk,
+            loaded,
+        })
     }
 
     /// The number up to which the directory's restrictions are here.
@@ -106,6 +117,25 @@ impl Restrictions {
     pub(crate) async fn reached(&self, number: u64) {
         // Fails only when the sender is gone, and `self` holds it.
         let _ = self.advanced.subscribe().wait_for(|()| self.last() >= number).await;
+    }
+
+    pub(crate) fn set_stored(&self, number: u64) {
+        self.on_disk.send_replace(number);
+    }
+
+    /// Completes when those up to this number would survive a crash.
+    pub(crate) async fn stored(&self, number: u64) {
+        // Fails only when the sender is gone, and `self` holds it.
+        let _ = self.on_disk.subscribe().wait_for(|stored| *stored >= number).await;
+    }
+
+    /// Whether this device was revoked here, and the directory does not know that yet.
+    pub(crate) fn is_revoked_here(&self, client: &[u8]) -> bool {
+        let is_revoked = |local: &LocalRestriction| {
+            local.devices.as_ref().is_some_and(|devices| devices.contains(&digest(client)))
+                && local.restriction.is_gone(client)
+        };
+        find(&self.local, client, is_revoked).unwrap_or(false)
     }
 
     /// Looks at the restriction that says what has become of this client, if there is one.

@@ -266,6 +266,10 @@ impl Waker {
 
 /// Brings a command to the directory.
 async fn order(delivery: &Delivery, command: Kind) -> Result<Final, GatewayError> {
+    // Devices are then woken as without a quorum, instead of not at all.
+    if delivery.cluster.board.is_full(DIRECTORY_SHARD) {
+        return Err(GatewayError::NoQuorum);
+    }
     match delivery.bring(DIRECTORY_SHARD, &Command { command: Some(command) }).await {
         Ok(Final::Refused(refused)) => {
             metrics::wakeup("not_ordered");

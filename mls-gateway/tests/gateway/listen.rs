@@ -295,8 +295,11 @@ async fn a_device_is_welcomed_and_removed_on_the_stream_that_it_has() {
 async fn listed(calls: &mut Client, max_groups: u32) -> (BTreeSet<Bytes>, usize) {
     let (mut groups, mut pages, mut page_token) = (BTreeSet::new(), 0, Bytes::new());
     loop {
-        let page =
-            calls.list_groups(ListGroupsRequest { page_token, max_groups }).await.unwrap().into_inner();
+        let page = calls
+            .list_groups(ListGroupsRequest { page_token, max_groups, allow_partial: false })
+            .await
+            .unwrap()
+            .into_inner();
         groups.extend(page.groups.into_iter().map(|group| group.group_id));
         if page.next_page_token.is_empty() {
             return (groups, pages);

@@ -207,8 +207,8 @@ async fn to_who_is_blocked_a_person_looks_like_nobody_and_cannot_be_added() {
             ordering::ordering_client::OrderingClient::connect(format!("http://{address}")).await.unwrap();
         node.read_accounts(ordering::ReadAccountsRequest {
             reader: "bob".into(),
-            people: Vec::new(),
             linearizable: true,
+            ..Default::default()
         })
         .await
         .unwrap();

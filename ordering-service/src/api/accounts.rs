@@ -48,6 +48,9 @@ pub(super) async fn read(
             }
             if is_own {
                 answer.blocked = account.blocked().iter().map(ClientId::to_bytes).collect();
+                if request.with_own_account {
+                    answer.own_account = account.for_site(|_| false).encode().into();
+                }
             }
         }
         Ok(answer)

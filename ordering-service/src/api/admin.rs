@@ -215,8 +215,12 @@ impl Admin for AdminApi {
         request: Request<ListDevicesRequest>,
     ) -> Result<Response<ListDevicesResponse>, Status> {
         let person = request.into_inner().person;
-        let request =
-            ReadAccountsRequest { reader: person.clone(), people: vec![person.clone()], linearizable: true };
+        let request = ReadAccountsRequest {
+            reader: person.clone(),
+            people: vec![person.clone()],
+            linearizable: true,
+            with_own_account: false,
+        };
         let devices = super::accounts::read(&self.node, request).await?.devices;
         let client =
             convert::client_id("person", person).map_err(|error| ApiError::from(Refused::from(&error)))?;

@@ -273,6 +273,8 @@ impl Peers for PeersApi {
                 without_you,
                 generation,
                 last_departure,
+                committed_index: shard.committed_index(),
+                is_full: disk_pressure::refuses_submissions(&self.node),
             })
         });
         let gateways = self.node.watchers.here().into_iter();

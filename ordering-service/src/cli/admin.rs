@@ -24,7 +24,7 @@ use super::{
     first_nodes::{self, Search},
     gateways, groups,
     health::Health,
-    members::{ask, members, statuses},
+    members::{ask, members},
     output::{self, Output},
     retire, shrink, support, table,
 };
@@ -283,8 +283,7 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
         }
         Call::Health { output } => {
             let through = status(&mut client).await?;
-            let cluster_id = through.cluster_id.clone();
-            let health = Health::of(cluster_id, &statuses(&network, through).await);
+            let health = Health::ask(&network, through).await;
             match output {
                 Output::Text => print!("{}", table::health(&health)),
                 Output::Json => Output::print(&health)?,

@@ -1,17 +1,20 @@
 //! `ordering-service admin health`: whether all is well with every node and shard, and if not, what.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use concordat_proto::{
     catalogue::MAIN_CELL,
     ordering::v1::{GetStatusResponse, ShardStatus},
 };
 use serde::Serialize;
+use service_kit::net::SharedNetwork;
+use tokio::time::sleep;
 
 use super::{
     cells::{self, CellSummary},
-    members::Answers,
+    members::{Answers, statuses},
 };
+use crate::types::DIRECTORY;
 
 /// Entries that a node may lack, or have to apply, while all is well.
 const BEHIND: u64 = 10_000;
@@ -19,6 +22,8 @@ const BEHIND: u64 = 10_000;
 const CLOCK_MS: u64 = 10_000;
 /// Bytes that should be free on a disk: twice what a node keeps in reserve.
 const FREE_BYTES: u64 = 1 << 30;
+/// Long enough for every node to hear of a new leader or shard.
+const SECOND_LOOK_AFTER: Duration = Duration::from_secs(2);
 
 /// A cluster, as all its members together see it.
 #[derive(Debug, Serialize)]
@@ -32,6 +37,9 @@ pub(super) struct Health {
     pub(super) shards: Vec<ShardHealth>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) cells: Vec<CellSummary>,
+    /// The only problem is that some nodes do not follow a leader.
+    #[serde(skip)]
+    may_be_transient: bool,
 }
 
 /// One member.
@@ -46,6 +54,8 @@ pub(super) struct NodeHealth {
     pub(super) version: String,
     pub(super) clock_ahead_ms: i64,
     pub(super) disk_free_bytes: u64,
+    /// Entries of the directory that another node has applied and this one has not. `None` if it does not answer.
+    pub(super) directory_entries_behind: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -60,6 +70,17 @@ pub(super) struct ShardHealth {
 }
 
 impl Health {
+    /// Asks every member that `through` names.
+    pub(super) async fn ask(network: &SharedNetwork, through: GetStatusResponse) -> Self {
+        let look = async || Self::of(through.cluster_id.clone(), &statuses(network, through.clone()).await);
+        let health = look().await;
+        if !health.may_be_transient {
+            return health;
+        }
+        sleep(SECOND_LOOK_AFTER).await;
+        look().await
+    }
+
     /// What the answers come to. Pure.
     pub(super) fn of(cluster_id: String, answers: &Answers<GetStatusResponse>) -> Self {
         let mut problems = Vec::new();
@@ -71,7 +92,7 @@ impl Health {
             node.judge(&mut problems);
             node
         });
-        let nodes: Vec<NodeHealth> = nodes.collect();
+        let mut nodes: Vec<NodeHealth> = nodes.collect();
         let statuses: Vec<&GetStatusResponse> =
             answers.values().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
         let mut ids: BTreeSet<u32> =
@@ -82,7 +103,53 @@ impl Health {
         ids.extend(cells.iter().flat_map(|cell| &cell.shards));
         let shards: Vec<_> = ids.into_iter().map(|id| judge_shard(id, &statuses, &mut problems)).collect();
         cells.iter_mut().for_each(|cell| judge_cell(cell, &shards, &mut problems));
-        Health { healthy: problems.is_empty(), problems, cluster_id, nodes, shards, cells }
+        let is_well_otherwise = problems.is_empty();
+        for status in &statuses {
+            judge_view(status, &statuses, &shards, &mut problems);
+            if let Some(node) = nodes.iter_mut().find(|node| node.node_id == status.node_id) {
+                node.directory_entries_behind = Some(entries_behind(status, DIRECTORY, &statuses));
+            }
+        }
+        let (healthy, may_be_transient) = (problems.is_empty(), is_well_otherwise && !problems.is_empty());
+        Health { healthy, problems, cluster_id, nodes, shards, cells, may_be_transient }
+    }
+}
+
+/// How many entries of a shard the newest copy has applied beyond this node's.
+fn entries_behind(status: &GetStatusResponse, shard: u32, statuses: &[&GetStatusResponse]) -> u64 {
+    let applied = |status: &GetStatusResponse| {
+        status.shards.iter().find(|own| own.shard == shard).map_or(0, |own| own.applied_index)
+    };
+    statuses.iter().map(|other| applied(other)).max().unwrap_or(0).saturating_sub(applied(status))
+}
+
+/// Finds the cuts that only one node's own view shows: a shard has a quorum, but this node does not reach it or gets nothing from it.
+fn judge_view(
+    status: &GetStatusResponse,
+    statuses: &[&GetStatusResponse],
+    shards: &[ShardHealth],
+    problems: &mut Vec<String>,
+) {
+    // The node's reason for not being ready is listed already.
+    let is_explained = |shard: u32| !status.not_ready.is_empty() && shard != DIRECTORY;
+    let leader = |id: u32| shards.iter().find(|shard| shard.shard == id)?.leader;
+    let mut complain = |what: String| problems.push(format!("node {}: {what}", status.node_id));
+    for own in status.shards.iter().filter(|own| !own.has_quorum && !is_explained(own.shard)) {
+        let Some(leader) = leader(own.shard) else { continue };
+        let (copy, effect) = match own.shard {
+            DIRECTORY => ("the directory".to_owned(), ", so revocations do not reach it"),
+            shard => (format!("shard {shard}"), ""),
+        };
+        let behind = entries_behind(status, own.shard, statuses);
+        complain(format!(
+            "its copy of {copy} does not follow the leader and is {behind} entries behind{effect}: check the peer port between it and node {leader} in both directions"
+        ));
+    }
+    let unseen = status.remote_shards.iter().filter(|remote| !remote.has_quorum);
+    for leader in unseen.filter_map(|remote| leader(remote.shard)).collect::<BTreeSet<_>>() {
+        complain(format!(
+            "it does not reach node {leader}, which leads a shard of another cell: check that node's peer port"
+        ));
     }
 }
 
@@ -122,6 +189,7 @@ impl NodeHealth {
             version: status.version,
             clock_ahead_ms: status.clock_ahead_ms,
             disk_free_bytes: status.disk_free_bytes,
+            directory_entries_behind: None,
         }
     }
 
@@ -187,7 +255,7 @@ fn judge_shard(id: u32, statuses: &[&GetStatusResponse], problems: &mut Vec<Stri
 mod tests {
     use std::collections::HashMap;
 
-    use concordat_proto::ordering::v1::NodeAddress;
+    use concordat_proto::ordering::v1::{NodeAddress, RemoteShard};
 
     use super::*;
 
@@ -269,5 +337,30 @@ mod tests {
             assert!(all.contains(expected), "{expected} is not in\n{all}");
         }
         assert_eq!(health.shards[0].may_lose, 0);
+    }
+
+    #[test]
+    fn a_cut_that_only_one_side_sees_is_a_problem() {
+        let stale = health(|answers| {
+            (1..=3).for_each(|node| status(answers, node).shards[0].shard = DIRECTORY);
+            let copy = &mut status(answers, 3).shards[0];
+            (copy.has_quorum, copy.committed_index, copy.applied_index) = (false, 49_998, 49_998);
+        });
+        assert!(
+            matches!(&stale.problems[..], [only] if only.starts_with("node 3: its copy of the directory") && only.contains("is 2 entries behind"))
+        );
+        assert_eq!(
+            Vec::from_iter(stale.nodes.iter().map(|node| node.directory_entries_behind)),
+            [0, 0, 2].map(Some)
+        );
+
+        let unreached = health(|answers| {
+            let other_cell = status(answers, 3);
+            other_cell.shards.clear();
+            other_cell.remote_shards.push(RemoteShard { shard: 1, ..Default::default() });
+        });
+        assert!(
+            matches!(&unreached.problems[..], [only] if only.starts_with("node 3: it does not reach node 1"))
+        );
     }
 }

@@ -46,7 +46,12 @@ fn print(devices: Vec<Device>) {
 }
 
 pub(super) async fn revoke(client: &mut Admin, device: &str) -> anyhow::Result<()> {
-    let listed = devices(client, person_of(device.as_bytes())).await?.devices;
+    let listed = devices(client, person_of(device.as_bytes())).await.map_err(|error| {
+        anyhow::anyhow!(
+            "{error:#}. In a region that is cut off, revoke the device with `mls-gateway site revoke`"
+        )
+    })?;
+    let listed = listed.devices;
     anyhow::ensure!(
         listed.iter().any(|listed| listed.client_id == device),
         "no such device is listed: see `devices PERSON`"

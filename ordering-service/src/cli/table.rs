@@ -58,7 +58,9 @@ pub(super) fn health(health: &Health) -> String {
     let mut text =
         format!("cluster {}\n", if health.cluster_id.is_empty() { "none" } else { &health.cluster_id });
     let dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-    let mut rows = vec![["node", "ready", "site", "version", "clock", "disk free", "API"].map(String::from)];
+    let mut rows = vec![
+        ["node", "ready", "site", "version", "clock", "disk free", "directory", "API"].map(String::from),
+    ];
     rows.extend(health.nodes.iter().map(|node| {
         let answers = !node.version.is_empty();
         let told = |text: String| if answers { text } else { "-".into() };
@@ -69,6 +71,7 @@ pub(super) fn health(health: &Health) -> String {
             dash(&node.version),
             told(format!("{:+.1} s", node.clock_ahead_ms as f64 / 1e3)),
             told(format!("{} MiB", node.disk_free_bytes >> 20)),
+            node.directory_entries_behind.map_or_else(|| "-".into(), |entries| format!("{entries} behind")),
             node.address.clone(),
         ]
     }));

@@ -66,6 +66,10 @@ pub struct LeaderProof {
     pub generation: u64,
     /// The last departure that the shard has processed.
     pub last_departure: u64,
+    /// The last log index that the leader had committed; 0 from older nodes.
+    pub committed_index: u64,
+    /// The leader refuses submissions because disks are full.
+    pub is_full: bool,
 }
 
 impl Reach {
@@ -165,8 +169,25 @@ impl Reach {
         let mut proofs = self.proofs.lock();
         for led in led {
             let Some(at) = sent.checked_sub(Duration::from_millis(led.quorum_age_ms)) else { continue };
-            let LedShard { term, without_you: without_me, generation, last_departure, .. } = *led;
-            let proof = LeaderProof { leader, term, at, without_me, generation, last_departure };
+            let LedShard {
+                term,
+                without_you: without_me,
+                generation,
+                last_departure,
+                committed_index,
+                is_full,
+                ..
+            } = *led;
+            let proof = LeaderProof {
+                leader,
+                term,
+                at,
+                without_me,
+                generation,
+                last_departure,
+                committed_index,
+                is_full,
+            };
             let newest = proofs.entry(led.shard).or_insert(proof);
             if (proof.generation, proof.term, proof.at) > (newest.generation, newest.term, newest.at) {
                 *newest = proof;
@@ -339,7 +360,9 @@ mod tests {
                 at: now - Duration::from_millis(40),
                 without_me: false,
                 generation: 0,
-                last_departure: 0
+                last_departure: 0,
+                committed_index: 0,
+                is_full: false,
             })
         );
         reach.note(2, now, &led(5, 90));

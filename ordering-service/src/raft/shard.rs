@@ -168,6 +168,16 @@ impl Shard {
         Progress { leads_in, last: raft.last_log_index, applied: raft.last_applied }
     }
 
+    /// The last log index that this node knows to be committed.
+    pub(crate) fn committed_index(&self) -> u64 {
+        self.data.borrow_watched().cluster_committed.map_or(0, |id| id.index)
+    }
+
+    /// The last log index that this node has applied.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.data.borrow_watched().last_applied.map_or(0, |id| id.index)
+    }
+
     pub fn metrics(&self) -> RaftMetrics<TypeConfig> {
         self.raft.metrics().borrow_watched().clone()
     }

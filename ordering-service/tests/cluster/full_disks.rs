@@ -105,11 +105,21 @@ async fn a_leader_with_room_takes_submissions_only_while_a_quorum_has_room() {
     until("node 1 is full", async || cluster.node(1).node().should_not_lead()).await;
     cluster.group_with("one is full", 3).await;
 
+    let reported = |node| cluster.node(node).node().quorum.latest().shards.swap_remove(SHARD as usize);
+    // It still gets answers to its pings, but no entries.
+    until("node 1 says that its copy is behind", async || {
+        !reported(1).has_quorum && reported(1).quorum_age_ms < 1000
+    })
+    .await;
+    assert!(!reported(2).is_full);
+
     disks[1].0.store(300, Ordering::Relaxed);
     until("the node with room leads", async || cluster.leader(SHARD).await == 3).await;
     assert!(refusal(&cluster).await.contains("no quorum without a node whose disk is full"));
+    until("gateways are told, also by a follower", async || reported(3).is_full && reported(2).is_full).await;
     disks[0].0.store(ROOMY_MIB, Ordering::Relaxed);
     cluster.group_with("the other is full", 3).await;
+    until("node 1 has caught up", async || reported(1).has_quorum && !reported(1).is_full).await;
     cluster.stop().await;
 }
 

@@ -14,8 +14,8 @@ use crate::{
     demls::Registry,
     error::GatewayError,
     limits::{
-        DEMLS_GROUPS_INVITED_MAX, DIRECTORY_SHARD, LISTED_GROUPS_MAX, RESIDENT_GROUPS_MAX, RESIDENT_INTERVAL,
-        RESIDENTS_MAX, SITE_POLL_INTERVAL,
+        DEMLS_GROUPS_INVITED_MAX, LISTED_GROUPS_MAX, RESIDENT_GROUPS_MAX, RESIDENT_INTERVAL, RESIDENTS_MAX,
+        SITE_POLL_INTERVAL,
     },
 };
 
@@ -42,7 +42,7 @@ impl Residents {
     /// A client has called: its groups are looked at in the background, once a day.
     pub(super) fn saw(&self, registry: &Arc<Registry>, client: &ClientId) {
         let paths = registry.paths();
-        if paths.cluster.uplink().is_none() || !paths.is_direct(DIRECTORY_SHARD) {
+        if paths.cluster.uplink().is_none() || !paths.is_line_up() {
             return;
         }
         let (mut residents, now) = (self.0.lock(), Instant::now());
@@ -87,9 +87,10 @@ async fn hold_groups(
     client: &ClientId,
     left: &mut BTreeSet<GroupId>,
 ) -> Result<(), GatewayError> {
-    let mut after = None;
+    let reader = &registry.paths().cluster.reader;
+    let (mut after, mut missing) = (None, reader.missing_cells(true).await);
     for _ in 0..RESIDENT_GROUPS_MAX.div_ceil(LISTED_GROUPS_MAX as usize) {
-        let page = registry.paths().cluster.reader.groups(client, after, LISTED_GROUPS_MAX, false).await?;
+        let page = reader.groups(client, after, (LISTED_GROUPS_MAX, false), &mut missing).await?;
         for listed in &page {
             let id = group_id(&listed.group_id)?;
             let has_room = registry.get(&id).is_some() || registry.len() < DEMLS_GROUPS_INVITED_MAX;
@@ -107,7 +108,8 @@ async fn hold_groups(
             break;
         }
     }
-    Ok(())
+    // The error makes the caller look again soon.
+    if missing.names.is_empty() { Ok(()) } else { Err(GatewayError::NoQuorum) }
 }
 
 /// Returns whether it is a DeMLS group of which the client is a member.

@@ -112,6 +112,15 @@ impl Relay {
         self.state.lock().same_site.clone()
     }
 
+    /// The neighbours with which pending changes of accounts are shared: at a site its other gateways, and elsewhere all that are no sites.
+    pub(crate) fn sharing(&self) -> BTreeSet<GatewayId> {
+        let state = self.state.lock();
+        if self.is_site {
+            return state.same_site.clone();
+        }
+        state.neighbours.keys().filter(|id| !state.sites.contains(id)).copied().collect()
+    }
+
     /// Hands what this site knows of some residents to another of its gateways.
     pub(crate) async fn share_residents(
         &self,

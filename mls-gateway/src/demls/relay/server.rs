@@ -296,9 +296,9 @@ impl RelayService for RelayApi {
         request: Request<pb::ShareResidentsRequest>,
     ) -> Result<Response<pb::ShareResidentsResponse>, Status> {
         let from = self.check(&request).inspect_err(refused)?;
-        let site = self.site.as_ref().filter(|_| self.relay.same_site().contains(&from));
+        let site = self.site.as_ref().filter(|_| self.relay.sharing().contains(&from));
         let site = site.ok_or(GatewayError::NotYours(
-            "only linked gateways of the same site can share their residents",
+            "only linked gateways of the same site, or two that are no sites, can share changes of accounts",
         ))?;
         site.merge(request.into_inner().people).await?;
         Ok(Response::new(pb::ShareResidentsResponse {}))

@@ -9,6 +9,7 @@ mod erasure;
 mod lost;
 mod provisional;
 mod queue;
+mod salvage;
 mod stamps;
 mod synced;
 mod view;
@@ -157,7 +158,7 @@ impl Store {
     /// Deletes every group and takes another identity, atomically.
     fn start_over(&mut self, id: GatewayId, cluster_id: &str) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
-        for kind in OF_A_GROUP.into_iter().chain([erasure::RESTRICTION, directory::DIRECTORY]) {
+        for kind in OF_A_GROUP.into_iter().chain([SALVAGED, erasure::RESTRICTION, directory::DIRECTORY]) {
             batch.delete_range([kind], [kind + 1]);
         }
         batch.delete(CONTACT);
@@ -425,8 +426,10 @@ const LOST: u8 = b'w';
 const DEPARTED: u8 = b'd';
 /// The group was created at this site, and the cluster has not confirmed that.
 const PROVISIONAL: u8 = b'p';
+/// An entry that was in the queue when the group's cell was restored, by the catalogue's version and its arrival number.
+const SALVAGED: u8 = b'Q';
 
-/// Every kind of row that belongs to a group.
+/// Every kind of row that belongs to the copy of a group.
 const OF_A_GROUP: [u8; 18] = [
     GROUP,
     HEAD,

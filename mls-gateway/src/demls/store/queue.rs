@@ -43,7 +43,7 @@ impl Queued {
         batch.put(named(ARRIVAL, group, &self.id.0), index.as_flattened());
     }
 
-    fn decode(arrival: u64, row: Bytes) -> Result<Self, StoreError> {
+    pub(super) fn decode(arrival: u64, row: Bytes) -> Result<Self, StoreError> {
         let (id, rest) = row.split_first_chunk().ok_or_else(cut_off)?;
         let (at_ms, entry) = rest.split_first_chunk().ok_or_else(cut_off)?;
         Ok(Self {

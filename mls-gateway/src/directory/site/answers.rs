@@ -66,7 +66,7 @@ impl SiteDirectory {
             let entry = state.person(&person).and_then(|known| known.entry.as_ref());
             entry.is_none_or(|entry| !entry.hashed_blocks.is_empty())
         };
-        let ReadAccountsResponse { devices, blocked } = self.accounts(client, &[person])?;
+        let ReadAccountsResponse { devices, blocked, .. } = self.accounts(client, &[person])?;
         Some(GetAccountResponse { devices, blocked, blocked_is_partial })
     }
 

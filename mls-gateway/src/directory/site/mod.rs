@@ -2,10 +2,12 @@
 //!
 //! The copy has the site's residents, which are the people who have called it within its lease, and everybody who shares a group with
 //! one of them. A node keeps it up to date (`watch`). Pending changes are on the disk before they are answered, go to the site's other
-//! gateways, and are reported when the line is back (`report`).
+//! gateways, and are reported when the line is back (`report`). Other gateways use only the pending changes, for an operator's
+//! revocations (`regional`).
 
 mod answers;
 mod person;
+mod regional;
 mod report;
 mod watch;
 
@@ -22,6 +24,7 @@ use concordat_proto::{
     ordering::v1::{CopiedWelcome, DirectoryEntry},
     relay::v1::SitePerson,
 };
+use futures::future::OptionFuture;
 use group_log::{
     ClientId,
     account::{Conflict, Denied, Digest, Presented, Restriction, digest},
@@ -44,6 +47,7 @@ pub(crate) struct SiteDirectory {
     store: Arc<Store>,
     restrictions: Arc<Restrictions>,
     clock: SharedClock,
+    /// The lease; zero at a gateway that is no site.
     away: Duration,
     state: Mutex<State>,
     changed: signal::Sender<()>,
@@ -109,10 +113,18 @@ impl SiteDirectory {
         store: Arc<Store>,
         restrictions: Arc<Restrictions>,
         clock: SharedClock,
-        away: Duration,
+        away: Option<Duration>,
     ) -> Result<Arc<Self>, StoreError> {
         let (changed, news) = (signal::Sender::default(), broadcast::Sender::new(SIGNALS_QUEUED));
-        let site = Self { store, restrictions, clock, away, state: Mutex::default(), changed, news };
+        let site = Self {
+            store,
+            restrictions,
+            clock,
+            away: away.unwrap_or_default(),
+            state: Mutex::default(),
+            changed,
+            news,
+        };
         let damaged = || StoreError::damaged("the directory", "it is malformed");
         let mut state = site.state.lock();
         state.is_usable = site.store.is_directory_usable()?;
@@ -128,7 +140,12 @@ impl SiteDirectory {
 
     /// Follows the directory, reports to it, and shares with the site's other gateways. Never returns.
     pub(crate) async fn run(self: Arc<Self>, paths: Arc<Paths>, rng: Randomness) {
-        tokio::join!(self.watch(&paths, &rng), self.report(&paths, &rng), self.share(&paths.relay));
+        let watch = OptionFuture::from(self.is_site().then(|| self.watch(&paths, &rng)));
+        tokio::join!(watch, self.report(&paths, &rng), self.share(&paths.relay));
+    }
+
+    pub(crate) fn is_site(&self) -> bool {
+        !self.away.is_zero()
     }
 
     pub(super) fn is_usable(&self) -> bool {
@@ -227,9 +244,21 @@ impl SiteDirectory {
         by: Option<&Presented>,
         request: Request,
     ) -> Result<bool, GatewayError> {
+        self.accept_on(None, id, by, request).await
+    }
+
+    /// [`accept`](Self::accept), with an `entry` that replaces the stored one.
+    async fn accept_on(
+        &self,
+        entry: Option<DirectoryEntry>,
+        id: &ClientId,
+        by: Option<&Presented>,
+        request: Request,
+    ) -> Result<bool, GatewayError> {
         {
             let mut state = self.state.lock();
             let mut person = state.person_or_new(id);
+            person.entry = entry.or(person.entry);
             match self.restrictions.of_directory(id.as_bytes(), Restriction::erased_account) {
                 _ if person.entry.is_some() => {}
                 None => {}
@@ -268,6 +297,9 @@ impl SiteDirectory {
         for wire in people {
             let malformed = || GatewayError::bad_field("people", "what a site stores", "something else");
             let theirs = Person::from_wire(wire).ok_or_else(malformed)?;
+            if !self.is_site() && !self.is_news_of_operator(&theirs) {
+                continue;
+            }
             // That gateway has not heard of the erasure yet.
             let incarnation = self.restrictions.of_directory(theirs.id.as_bytes(), Restriction::incarnation);
             if incarnation.is_some_and(|current| current > theirs.view().account.incarnation()) {

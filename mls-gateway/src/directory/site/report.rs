@@ -27,13 +27,19 @@ use crate::{
 };
 
 impl SiteDirectory {
-    /// Whether the directory lacks changes of one of these people, or of anybody.
-    pub(in crate::directory) fn has_unsent(&self, people: Option<&[ClientId]>) -> bool {
-        let is_meant = |known: &&Known| people.is_none_or(|people| people.contains(&known.person.id));
-        self.state.lock().pending().filter(is_meant).any(Known::is_unsent)
+    /// Whether the directory lacks changes of one of these people.
+    pub(in crate::directory) fn has_unsent(&self, people: &[ClientId]) -> bool {
+        self.state.lock().pending().any(|known| people.contains(&known.person.id) && known.is_unsent())
     }
 
-    pub(in crate::directory) async fn until_sent(&self, people: Option<&[ClientId]>) {
+    /// Whether all pending changes of these people are uploads of KeyPackages.
+    pub(in crate::directory) fn has_only_uploads(&self, people: &[ClientId]) -> bool {
+        let state = self.state.lock();
+        let pending = state.pending().filter(|known| people.contains(&known.person.id));
+        pending.flat_map(|known| known.person.changes()).all(|(_, of)| of.change == OfflineChange::Upload)
+    }
+
+    pub(in crate::directory) async fn until_sent(&self, people: &[ClientId]) {
         // `self` holds the sender.
         let mut changes = self.changed.subscribe();
         while self.has_unsent(people) && changes.changed().await.is_ok() {}
@@ -80,7 +86,8 @@ impl SiteDirectory {
         let changes = person.changes().map(|(wire, _)| wire.clone()).collect();
         let report = command::Command::ReportAccount(ReportAccount { person: person.id.to_bytes(), changes });
         match paths.submit(DIRECTORY_SHARD, &Command { command: Some(report) }).await {
-            Ok(Final::AccountChanged(_)) => {}
+            Ok(Final::AccountChanged(_)) if self.is_site() => {}
+            Ok(Final::AccountChanged(changed)) => return self.forget_reported(&person, changed.number).await,
             Ok(Final::Refused(refused)) if refused.reason() == Reason::PermissionDenied => {
                 tracing::warn!(
                     words = refused.message,
@@ -106,7 +113,7 @@ impl SiteDirectory {
         let (mut changes, mut links) = (self.changed.subscribe(), relay.changes());
         let mut shared: BTreeMap<GatewayId, u64> = BTreeMap::new();
         loop {
-            let (neighbours, mut has_failed) = (relay.same_site(), false);
+            let (neighbours, mut has_failed) = (relay.sharing(), false);
             shared.retain(|id, _| neighbours.contains(id));
             for neighbour in neighbours {
                 let after = shared.entry(neighbour).or_default();
@@ -129,8 +136,9 @@ impl SiteDirectory {
     /// The next residents that have changed after a version, and the version of the last of them.
     fn changed_after(&self, version: u64) -> Option<(Vec<SitePerson>, u64)> {
         let state = self.state.lock();
-        let is_shared =
-            |known: &&Known| known.person.resident_until_ms > 0 || known.person.changes().len() > 0;
+        let is_shared = |known: &&Known| {
+            (self.is_site() && known.person.resident_until_ms > 0) || known.person.changes().len() > 0
+        };
         let mut changed: Vec<_> =
             state.people.values().filter(|known| known.version > version).filter(is_shared).collect();
         changed.sort_by_key(|known| known.version);

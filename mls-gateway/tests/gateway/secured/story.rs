@@ -178,7 +178,7 @@ pub fn send_transient(story: &Story) -> Bytes {
 }
 
 pub fn list_groups_of_device(_: &Story) -> Bytes {
-    bytes(ListGroupsOfDeviceRequest { client_id: "ann;device=phone".into(), page_token: Bytes::new() })
+    bytes(ListGroupsOfDeviceRequest { client_id: "ann;device=phone".into(), ..Default::default() })
 }
 
 /// One that is not listed, so that nobody is shut out.

@@ -553,7 +553,7 @@ impl Shared {
             leader_address: self.addresses[state.leader].clone(),
             has_quorum: !state.no_quorum,
             quorum_age_ms: if state.no_quorum { u64::MAX } else { 0 },
-            leader_site: String::new(),
+            ..Default::default()
         };
         let shards = vec![shard(0), shard(DATA_SHARD)];
         let members = self.addresses.clone();

@@ -336,6 +336,16 @@ impl App {
             .collect())
     }
 
+    /// Like [`join_own_groups`](Self::join_own_groups), but does not wait for an unavailable region. Also returns the cells that it has
+    /// skipped, such as `eu/1`.
+    pub async fn join_reachable_groups(&self) -> Result<(Vec<Group>, Vec<String>), Error> {
+        let (joined, missing_cells) = self.client().join_reachable_groups().await?;
+        Ok((
+            joined.into_iter().map(|id| self.handle(AnyGroupId::Logged(id)).touch()).collect(),
+            missing_cells,
+        ))
+    }
+
     /// Processes the waiting invitations and reads all groups to their end, as an app does after a push notification. A group that fails does
     /// not hold up the others.
     pub async fn sync(&self) -> Result<(), Error> {

@@ -63,7 +63,7 @@ pub(super) async fn revoke(session: &Session, name: &str) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Whether this device has a name, and the groups of its person can be listed now. That list needs every region,
+/// Whether this device has a name, and the groups of its person can be listed now. That list needs a quorum,
 /// and invitations must not wait for it.
 pub(super) async fn can_list_own_groups(session: &Session) -> bool {
     if session.app.id() == session.app.person() {
@@ -80,15 +80,21 @@ pub(super) async fn can_list_own_groups(session: &Session) -> bool {
 
 /// Joins the groups that this person's other devices are in. Returns how many are new.
 pub(super) async fn join_own_groups(session: &Session) -> anyhow::Result<usize> {
-    let joined = match session.app.join_own_groups().await {
+    let (joined, missing_cells) = match session.app.join_reachable_groups().await {
         Err(error) if error.facts.contains_key(CUT_OFF) => {
             session.screen.note(
                 "This site is cut off. Running members add a new device to its person's `demls` groups, and `join` fetches those invitations.",
             );
-            Vec::new()
+            Default::default()
         }
         joined => joined?,
     };
+    if !missing_cells.is_empty() {
+        let cells = text::name(missing_cells.join(", ").as_bytes());
+        session
+            .screen
+            .note(format_args!("Your groups in {cells} cannot be listed now; a later `join` fetches them."));
+    }
     for group in &joined {
         session.screen.say(group.id());
         let members = show::members(group)?;
@@ -172,7 +178,7 @@ pub(super) async fn invitations(session: &Session, wait: u64) -> anyhow::Result<
         session.reporting(app.receive_invitations(Duration::from_secs(wait))).await?;
         if can_list_own_groups(session).await {
             // Other devices may have been invited, or have answered.
-            app.join_own_groups().await?;
+            app.join_reachable_groups().await?;
         }
     }
     for group in app.invitations()? {

@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use concordat_proto::{
-    gateway::v1::{GetHeadRequest, OfferBranchEntriesRequest},
+    gateway::v1::{GetHeadRequest, ListOwnGroupsRequest, OfferBranchEntriesRequest},
     log::v1::Reason,
 };
 use futures::{FutureExt, future::join_all};
@@ -217,7 +217,8 @@ impl Session {
 
     /// Whether listing this person's groups would wait for a quorum. At a site that is cut off, it fails at once.
     pub(super) async fn lacks_quorum_for_own_groups(&self) -> bool {
-        let listed = self.transport.list_own_groups(Default::default()).await;
+        let request = ListOwnGroupsRequest { allow_partial: true, ..Default::default() };
+        let listed = self.transport.list_own_groups(request).await;
         listed.is_err_and(|error| error.lacks_quorum() && !error.is_cut_off())
     }
 

@@ -115,7 +115,7 @@ impl Story {
         // Small pages, so that some end within a cell and some between two.
         let (mut listed, mut page_token, max_groups) = (Vec::new(), Bytes::new(), 1 + self.draw(8) as u32);
         loop {
-            let request = ListGroupsRequest { page_token, max_groups };
+            let request = ListGroupsRequest { page_token, max_groups, allow_partial: false };
             let page = call!(self.gateway(at), INVITEE, list_groups, request).await?;
             listed.extend(page.groups.into_iter().map(|group| group.group_id));
             page_token = page.next_page_token;

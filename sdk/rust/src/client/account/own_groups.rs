@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use concordat_proto::{
     gateway::v1::{AnswerGroupRequest, ListGroupsOfDeviceRequest, ListOwnGroupsRequest, RenewDeviceRequest},
     log::v1::{OwnGroup, Participation},
@@ -23,6 +22,21 @@ use crate::{
     store::account,
 };
 
+/// The groups of a person, as far as the service has listed them.
+#[derive(Default)]
+struct Listed {
+    groups: BTreeMap<GroupId, OwnGroup>,
+    /// The cells whose groups are not included.
+    missing_cells: BTreeSet<String>,
+}
+
+/// Whether a list may omit the cells that are unavailable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cells {
+    All,
+    Reachable,
+}
+
 impl Client {
     /// Joins the groups that this user is in, and returns the newly joined ones. It uses external commits, so
     /// no other device has to be online or even exist. A group that the user has not accepted is an
@@ -30,8 +44,21 @@ impl Client {
     ///
     /// This also syncs what the user has accepted, declined, blocked and verified on other devices. A running
     /// client does all of this automatically.
+    ///
+    /// If a region is unavailable, this joins the groups of the others first, and then waits for it or fails.
     pub async fn join_own_groups(&self) -> Result<Vec<GroupId>, Error> {
-        self.account().join_own_groups().await
+        let (mut joined, missing_cells) = self.join_reachable_groups().await?;
+        if !missing_cells.is_empty() {
+            joined.extend(self.account().join_own_groups(Cells::All).await?.0);
+        }
+        Ok(joined)
+    }
+
+    /// Like [`join_own_groups`](Client::join_own_groups), but does not wait for an unavailable region. Returns the newly joined groups,
+    /// and the cells that it has skipped, such as `eu/1`. A running client joins their groups when they are back.
+    pub async fn join_reachable_groups(&self) -> Result<(Vec<GroupId>, Vec<String>), Error> {
+        let (joined, missing_cells) = self.account().join_own_groups(Cells::Reachable).await?;
+        Ok((joined, missing_cells.into_iter().collect()))
     }
 
     /// Returns the groups that this user has lost: their last device in the group was revoked and removed
@@ -52,14 +79,16 @@ impl Client {
 }
 
 impl Account<'_> {
-    async fn join_own_groups(&self) -> Result<Vec<GroupId>, Error> {
-        let joined = self.read_account(true, true).await?;
-        self.with_store(|store| store.set_own_groups_ms(self.now_ms()))?;
-        Ok(joined)
+    async fn join_own_groups(&self, cells: Cells) -> Result<(Vec<GroupId>, BTreeSet<String>), Error> {
+        let (joined, missing_cells) = self.read_account(true, true, cells).await?;
+        if missing_cells.is_empty() {
+            self.with_store(|store| store.set_own_groups_ms(self.now_ms()))?;
+        }
+        Ok((joined, missing_cells))
     }
 
     async fn lost_groups(&self) -> Result<Vec<GroupId>, Error> {
-        let listed = self.own_groups().await?.into_iter();
+        let listed = self.own_groups(Cells::All).await?.groups.into_iter();
         Ok(listed
             .filter(|(_, own)| own.participation() == Participation::Lost)
             .map(|(group, _)| group)
@@ -80,9 +109,28 @@ impl Account<'_> {
                     continue;
                 }
                 Err(error) => tracing::debug!(%error, "the account cannot be read"),
-                Ok(()) => backoff.reset(),
+                Ok(true) => backoff.reset(),
+                Ok(false) => {
+                    self.pause(&mut backoff, None).await;
+                    tokio::select! {
+                        biased;
+                        _ = versions.changed() => {}
+                        () = self.until_all_cells_answer() => {}
+                    }
+                    continue;
+                }
             }
             _ = timeout(UPKEEP_INTERVAL, versions.changed()).await;
+        }
+    }
+
+    /// Polls with one call, which the gateway refuses without asking a node while a cell is unavailable.
+    async fn until_all_cells_answer(&self) {
+        let mut backoff = self.backoff();
+        while let Err(error) = self.transport().list_own_groups(ListOwnGroupsRequest::default()).await
+            && error.is_temporary()
+        {
+            self.pause(&mut backoff, error.retry_after).await;
         }
     }
 
@@ -111,53 +159,67 @@ impl Account<'_> {
         }
     }
 
+    /// Returns false if a cell was skipped. The read then stays due.
     async fn read_account_if_due(
         &self,
         version: Option<u64>,
         versions: &watch::Receiver<Option<u64>>,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let (last_ms, stored) =
             self.with_store(|store| Ok::<_, Error>((store.own_groups_ms()?, account::version(store.db())?)))?;
         let is_recent =
             last_ms.is_some_and(|last| self.now_ms().abs_diff(last) < OWN_GROUPS_INTERVAL.as_millis() as u64);
-        if self.client_id().device().is_some() && !is_recent {
-            self.join_own_groups().await?;
+        let (_, missing_cells) = if self.client_id().device().is_some() && !is_recent {
+            self.join_own_groups(Cells::Reachable).await?
         } else if version.is_some() && version != stored {
-            self.read_account(false, false).await?;
+            self.read_account(false, false, Cells::Reachable).await?
+        } else {
+            Default::default()
+        };
+        if !missing_cells.is_empty() {
+            return Ok(false);
         }
         if let Some(version) =
             version.filter(|version| Some(*version) != stored && versions.has_changed().is_ok_and(|is| !is))
         {
             self.with_store(|store| account::set_version(store.db(), version))?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// `asks_devices`: also looks for groups that are older than the service's list. `is_requested`: joins
     /// even as the person's only, unnamed device. Such a device has no secret, so it could be a second client
-    /// under one name, and would replace the first.
-    async fn read_account(&self, asks_devices: bool, is_requested: bool) -> Result<Vec<GroupId>, Error> {
+    /// under one name, and would replace the first. Returns the joined groups and the skipped cells.
+    async fn read_account(
+        &self,
+        asks_devices: bool,
+        is_requested: bool,
+        cells: Cells,
+    ) -> Result<(Vec<GroupId>, BTreeSet<String>), Error> {
         if !self.key_packages().has_published_key_packages()? {
             self.key_packages().publish_key_packages().await?;
         }
         let devices = self.devices().await?;
         if !is_requested && self.client_id().device().is_none() && devices.len() <= 1 {
-            return self.exchange_marks(false).await.map(|()| Vec::new());
+            return self.exchange_marks(false).await.map(|()| Default::default());
         }
-        let mut listed = self.own_groups().await?;
-        for (group, own) in &listed {
+        let mut listed = self.own_groups(cells).await?;
+        for (group, own) in &listed.groups {
             self.driver(group).follow_answer(own).await?;
         }
         for device in devices.iter().take(MAX_DEVICES + 1).filter(|_| asks_devices) {
-            let older = OwnGroup { participation: Participation::Member.into(), ..OwnGroup::default() };
-            self.groups_of(&device.id)
-                .await?
-                .into_iter()
-                .for_each(|group| _ = listed.entry(group).or_insert(older.clone()));
+            self.add_groups_of(&device.id, cells, &mut listed).await?;
         }
-        let joined = self.join_missing(listed).await;
-        self.exchange_marks(false).await?;
-        joined
+        let joined = self.join_missing(listed.groups).await;
+        if listed.missing_cells.is_empty() {
+            self.exchange_marks(false).await?;
+        } else if let Err(error) = self.client.context(Retries::Never).account().exchange_marks(false).await
+            // The skipped cell may be the one with the directory. The complete read repeats this.
+            && !error.is_temporary()
+        {
+            return Err(error);
+        }
+        Ok((joined?, listed.missing_cells))
     }
 
     async fn join_missing(&self, mut listed: BTreeMap<GroupId, OwnGroup>) -> Result<Vec<GroupId>, Error> {
@@ -188,14 +250,17 @@ impl Account<'_> {
         later.map(|()| joined)
     }
 
-    async fn own_groups(&self) -> Result<BTreeMap<GroupId, OwnGroup>, Error> {
-        let (mut request, mut all) = (ListOwnGroupsRequest::default(), BTreeMap::new());
+    async fn own_groups(&self, cells: Cells) -> Result<Listed, Error> {
+        let mut request =
+            ListOwnGroupsRequest { allow_partial: cells == Cells::Reachable, ..Default::default() };
+        let mut all = Listed::default();
         for _ in 0..OWN_GROUP_PAGES {
             let page = match self.retry(|| self.transport().list_own_groups(request.clone())).await {
                 Err(error) if error.code == Code::Unimplemented => break,
                 page => page?,
             };
-            all.extend(
+            all.missing_cells.extend(page.missing_cells);
+            all.groups.extend(
                 page.groups
                     .into_iter()
                     .filter_map(|own| Some((GroupId::new(own.group_id.clone()).ok()?, own))),
@@ -208,19 +273,22 @@ impl Account<'_> {
         Ok(all)
     }
 
-    async fn groups_of(&self, device: &ClientId) -> Result<BTreeSet<GroupId>, Error> {
-        let mut request =
-            ListGroupsOfDeviceRequest { client_id: device.to_bytes(), page_token: Bytes::new() };
-        let mut all = BTreeSet::new();
+    async fn add_groups_of(&self, device: &ClientId, cells: Cells, all: &mut Listed) -> Result<(), Error> {
+        let (client_id, allow_partial) = (device.to_bytes(), cells == Cells::Reachable);
+        let mut request = ListGroupsOfDeviceRequest { client_id, allow_partial, ..Default::default() };
+        let older = OwnGroup { participation: Participation::Member.into(), ..OwnGroup::default() };
         for _ in 0..OWN_GROUP_PAGES {
             let page = self.retry(|| self.transport().list_groups_of_device(request.clone())).await?;
-            all.extend(page.groups.into_iter().filter_map(|listed| GroupId::new(listed.group_id).ok()));
+            all.missing_cells.extend(page.missing_cells);
+            for group in page.groups.into_iter().filter_map(|listed| GroupId::new(listed.group_id).ok()) {
+                all.groups.entry(group).or_insert_with(|| older.clone());
+            }
             if page.next_page_token.is_empty() {
                 break;
             }
             request.page_token = page.next_page_token;
         }
-        Ok(all)
+        Ok(())
     }
 }
 

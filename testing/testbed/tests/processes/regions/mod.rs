@@ -1,6 +1,7 @@
 //! A cluster with regions, set up and repaired through the operator's command lines.
 
 mod operator;
+mod outage;
 mod people;
 #[path = "../../../../../mls-gateway/tests/gateway/support/push.rs"]
 mod push;

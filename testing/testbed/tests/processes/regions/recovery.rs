@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use links::Cut;
 use mls_client::{Error, GroupId, GroupKind, NewGroup};
 use testbed::{
     check::{Traces, check_residency},
@@ -12,7 +13,7 @@ use testbed::{
 
 use super::{
     assert_refused, groups_at, logs, until,
-    world::{Setup, World, settle, strings, talk},
+    world::{SHIP, Setup, World, settle, strings, talk},
 };
 
 /// `ordering-service restore` for `node`.
@@ -129,6 +130,42 @@ async fn a_lost_cell_is_restored_from_its_backup_while_the_other_goes_on() {
     talk(&[&copied]).await;
     until("eve to be erased again", async || groups_at(cluster, restored, "eve").await.is_empty()).await;
     world.until_healthy(&main).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_delivers_its_backlog_to_a_restored_cell_without_the_authors() {
+    let world = World::prepare(Setup { has_ship: true, ..Setup::default() });
+    let spare =
+        world.cluster.plan_cell(CellOptions { nodes: 1, gateways: 0, ..CellOptions::of("eu") }).unwrap();
+    let ship = world.gateway(SHIP);
+    ship.service().add_args(strings(["--away-days", "45"]));
+    world.launch().await;
+    let (cluster, main, lost) = (&world.cluster, world.cluster.node(1), &world.eu.nodes[0]);
+    let (ann, of_ann) = world.running("ann", SHIP).await;
+    let (cid, _cid) = world.running("cid", "eu").await;
+    let room = Room::found(GroupKind::Demls, &cid, &[&ann]).await.unwrap();
+    talk(&[&room]).await;
+    let backup = world.path("backup");
+    world.admin(lost, &["backup", "--to", &backup]).await;
+
+    world.links.isolate(SHIP, Cut::Reset).unwrap();
+    lost.service().kill().await.unwrap();
+    room.say(&ann).await.unwrap();
+    ann.update(&room.id).await.unwrap();
+    room.say(&ann).await.unwrap();
+    of_ann.stop().await;
+    let give_up = ["give-up-cell", "eu/1", "--yes"];
+    until("the cell to be given up", async || cluster.operate(&main, &give_up).await.is_ok()).await;
+    let cluster_id = main.admin().status().await.unwrap().cluster_id;
+    restore(&world, &spare.nodes[0], &["--from", &backup, "--cluster-id", &cluster_id]).await.unwrap();
+    cluster.join(&spare.nodes).unwrap();
+    cluster.heal();
+    for site in ["eu", SHIP] {
+        until("the gateway to ask for a restart", async || needs_restart(&world, site).await).await;
+        world.gateway(site).service().stop(STOP_DEADLINE).await.unwrap();
+        world.gateway(site).service().start().unwrap();
+    }
+    until("the backlog to be read ashore", async || cid.page(&room.id, None, 10).unwrap().len() == 4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,6 +29,7 @@ pub const SHIP: &str = "ship";
 #[derive(Default)]
 pub struct Setup {
     pub more_eu_nodes: u64,
+    pub more_eu_gateways: u64,
     pub has_ship: bool,
     pub node_args: Vec<String>,
     pub gateway_args: Vec<String>,
@@ -68,7 +69,11 @@ impl World {
             ..ClusterOptions::default()
         })
         .unwrap();
-        let eu = cluster.plan_cell(CellOptions { nodes: 1 + setup.more_eu_nodes, ..CellOptions::of("eu") });
+        let eu = cluster.plan_cell(CellOptions {
+            nodes: 1 + setup.more_eu_nodes,
+            gateways: 1 + setup.more_eu_gateways,
+            ..CellOptions::of("eu")
+        });
         Self { cluster, links, eu: eu.unwrap() }
     }
 

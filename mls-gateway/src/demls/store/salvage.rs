@@ -1,0 +1,48 @@
+//! The queues of groups whose cell was restored. They wait here until the restored log has been copied.
+
+use group_log::{GroupId, fork::BranchEntry};
+use rocksdb::WriteBatch;
+
+use super::{
+    GroupRows, QUEUE, SALVAGED, Store, StoreError, end_of, erasure::UNSCRUBBED, group_of, numbered, prefix,
+    queue::Queued,
+};
+
+impl GroupRows {
+    /// Copies the queue to rows that outlast [`erase`](Self::erase). `restore` is the catalogue's version: it orders the entries of
+    /// successive restores, and makes a repetition after a crash overwrite its own rows. Blocks.
+    pub(super) fn salvage_queue(&self, restore: u64) -> Result<(), StoreError> {
+        let (queue, salvaged) = (prefix(QUEUE, &self.group), numbered(SALVAGED, &self.group, restore));
+        self.store.scan(&queue, &queue).try_for_each(|row| {
+            let (key, row) = row?;
+            self.store.put(&[&salvaged, &key[queue.len()..]].concat(), &row)
+        })
+    }
+
+    /// The salvaged entries, oldest first.
+    pub(crate) fn salvaged(&self) -> impl Iterator<Item = Result<BranchEntry, StoreError>> + '_ {
+        let salvaged = prefix(SALVAGED, &self.group);
+        self.store.scan(&salvaged, &salvaged).map(|row| Ok(Queued::decode(0, row?.1.into())?.entry))
+    }
+
+    /// Their bytes leave the files with the next [`Store::scrub`].
+    pub(crate) fn erase_salvaged(&self) -> Result<(), StoreError> {
+        let (salvaged, mut batch) = (prefix(SALVAGED, &self.group), WriteBatch::default());
+        batch.delete_range(&salvaged, &end_of(&salvaged));
+        batch.put(UNSCRUBBED, self.store.db.latest_sequence_number().to_be_bytes());
+        self.store.write(batch)
+    }
+}
+
+impl Store {
+    /// The groups that have salvaged entries.
+    pub(crate) fn salvaged_groups(&self) -> Result<Vec<GroupId>, StoreError> {
+        let (mut groups, mut from) = (Vec::new(), vec![SALVAGED]);
+        while let Some((key, _)) = self.scan(&[SALVAGED], &from).next().transpose()? {
+            let group = group_of(&key)?;
+            from = end_of(&prefix(SALVAGED, &group));
+            groups.push(group);
+        }
+        Ok(groups)
+    }
+}
