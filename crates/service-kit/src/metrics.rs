@@ -93,11 +93,11 @@ pub fn recorder() -> Result<PrometheusHandle, RecorderError> {
 /// Everything that is measured, and what the operating system says about the process (`process_*`), as Prometheus reads it.
 pub(crate) fn render(handle: &PrometheusHandle) -> String {
     Collector::default().collect();
-    handle.render().split_inclusive('\n').filter(|line| !line.ends_with(" NaN\n")).collect()
+    handle.render().split_inclusive('\n').filter(|line| !line.ends_with(" -inf\n")).collect()
 }
 
 /// The value of a gauge whose subject no longer exists. The recorder cannot delete a series, so the page omits those with this value.
-pub const ABSENT: f64 = f64::NAN;
+pub const ABSENT: f64 = f64::NEG_INFINITY;
 
 /// The name and the labels of one series.
 pub type Series = (&'static str, Vec<(&'static str, String)>);
