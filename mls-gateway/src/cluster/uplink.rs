@@ -53,7 +53,7 @@ impl Uplink {
     }
 
     pub(super) fn is_home(&self, node: &OrderingNode) -> bool {
-        self.home.lock().as_ptr() == std::ptr::from_ref(node)
+        std::ptr::eq(self.home.lock().as_ptr(), node)
     }
 
     /// Whether the line has been down for longer than it takes to connect to another node.

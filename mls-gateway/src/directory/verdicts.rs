@@ -96,7 +96,8 @@ impl Directory {
                 }
                 Err(_) => break,
             };
-            answers.extend(self.ask(queries).await?);
+            // On the heap, because few submissions ask and each would keep room for it.
+            answers.extend(Box::pin(self.ask(queries)).await?);
         }
         Err(GatewayError::CannotJudge("the device directory is unreachable"))
     }
