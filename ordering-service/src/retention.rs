@@ -21,7 +21,7 @@ use crate::{
     config::RetentionConfig,
     consensus::propose,
     error::ApiError,
-    limits, metrics,
+    feature_level, limits, metrics,
     node::{Node, blocking},
     raft::shard::{Shard, SharedShard},
     storage::{ShardReader, StorageError},
@@ -133,6 +133,10 @@ pub(crate) async fn erase(node: Arc<Node>, stop: CancellationToken) {
 async fn look(node: &Arc<Node>, shard: &SharedShard, idle: bool) -> Result<Option<bool>, ApiError> {
     let leads = || shard.view().leader == Some(node.identity.node_id);
     if leads() {
+        // Otherwise the next submission raises the level, but full disks take none.
+        if node.config.keeping.is_limited() && !feature_level::is_active(shard, node.rules) {
+            feature_level::raise(node, shard).await;
+        }
         erase_deleted(node, shard).await?;
     }
     let (mut after, mut held, mut limited, mut all) = (None, 0, false, false);

@@ -94,10 +94,8 @@ async fn restart_gateway(system: &Concordat) -> anyhow::Result<Client> {
 }
 
 /// How often each group commits in a round. CPU time is counted in ticks of 10 ms, so cheap commits need longer rounds.
-fn commits_per_round(plan: &Plan, kind: Kind, members: usize) -> usize {
-    let commits = CHECKPOINT_CYCLE * if plan.quick || members > 2000 { 1 } else { 4 };
-    // With retention, each commit writes the whole tree to three disks.
-    if kind == Kind::MlsRetention { commits.min(80_000 / members) } else { commits }
+fn commits_per_round(plan: &Plan, members: usize) -> usize {
+    CHECKPOINT_CYCLE * if plan.quick || members > 2000 { 1 } else { 4 }
 }
 
 /// The gateway's CPU time for a lean commit. The sizes alternate, and ratios are taken within a round.
@@ -112,8 +110,7 @@ pub(super) async fn commit(plan: &Plan, progress: &Progress) -> anyhow::Result<V
         let mut sizes = Vec::new();
         for members in plan.sizes(kind) {
             let subject = Subject { row: Row::Commit, kind, members };
-            let lengths =
-                vec![AUTHORS + plan.rounds * commits_per_round(plan, kind, members); plan.in_flight];
+            let lengths = vec![AUTHORS + plan.rounds * commits_per_round(plan, members); plan.in_flight];
             let groups = Prepared::all(subject, lengths, progress).await?;
             for group in &groups {
                 progress.meanwhile(format!("{kind}, {members} members: creating groups"));
@@ -125,7 +122,7 @@ pub(super) async fn commit(plan: &Plan, progress: &Progress) -> anyhow::Result<V
             for (Subject { members, .. }, groups, micros) in &mut sizes {
                 let step = format!("round {}: {kind}, {members} members", round + 1);
                 progress.now(step.clone());
-                let (each, before) = (commits_per_round(plan, kind, *members), cpu_time(&gateway));
+                let (each, before) = (commits_per_round(plan, *members), cpu_time(&gateway));
                 let first = AUTHORS + round * each;
                 try_join_all(groups.iter().map(|group| group.submit(&client, first..first + each))).await?;
                 let us = (cpu_time(&gateway) - before).as_secs_f64() * 1e6 / (each * groups.len()) as f64;

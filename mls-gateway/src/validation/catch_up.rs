@@ -142,11 +142,15 @@ impl Validator {
         last: u64,
         linearizable: bool,
     ) -> Result<Option<PublicState>, GatewayError> {
-        let has_tree = |entry: &pb::Entry| whole_group_info(entry).is_some();
+        // Retention may have removed the checkpoint of a lean commit from the log, so the search ends at that commit.
+        let has_tree = |entry: &pb::Entry| whole_group_info(entry).is_some() || Basis::after(entry).is_some();
         let found = self.look_back(group_id, last, LOOK_BACK_ENTRIES_MAX, linearizable, has_tree).await?;
         let Some((first, handshakes)) = found else { return Ok(None) };
-        let Some(info) = whole_group_info(&first) else { return Ok(None) };
-        let state = load(info.clone(), first.attachments.is_some()).await?;
+        let state = match (whole_group_info(&first), Basis::after(&first)) {
+            (Some(info), _) => load(info.clone(), first.attachments.is_some()).await?,
+            (None, Some(basis)) => self.state_from(group_id, &basis, Vec::new()).await?,
+            (None, None) => None,
+        };
         Ok(state.and_then(|state| state.replay(handshakes.iter().filter_map(Step::of))))
     }
 

@@ -83,7 +83,7 @@ impl Validator {
         tree
     }
 
-    /// From now on every commit of the group is a checkpoint, because retention shortens its log.
+    /// From now on every commit of the group is a checkpoint, because its shard is below the feature level at which retention passes them.
     pub(crate) async fn keep_every_tree(&self, group_id: &GroupId) {
         self.cache.slot(group_id).lock().await.keeps_every_tree = true;
     }

@@ -46,7 +46,13 @@ pub(crate) async fn entries(
     };
     let group_id = request.group_id.clone();
     read_group(node, &request.group_id, request.linearizable, move |_, shard, head| {
-        find::check_cursor(shard.reader(), &group_id, &head, seq, chain)??;
+        if let Err(refused) = find::check_cursor(shard.reader(), &group_id, &head, seq, chain)? {
+            // Gateways of every version read the commits that rebuild a ratchet tree in this way, and never a client's entries.
+            let is_for_a_tree = request.handshakes_only && max == 1 && chain.is_none();
+            if !(is_for_a_tree && shard.reader().is_spared(&group_id, seq.saturating_add(1))?) {
+                return Err(refused.into());
+            }
+        }
         let entries = match (request.handshakes_only, request.max_proposal_bytes as usize) {
             (false, _) => shard.reader().entries(&group_id, seq, max, limits::ENTRIES_BYTES)?,
             (true, longest) => {

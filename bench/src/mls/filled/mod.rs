@@ -41,7 +41,7 @@ pub(crate) enum Kind {
     Mls,
     /// An `mls` group whose creator is its admin.
     MlsRoles,
-    /// An `mls` group in a cluster with retention, where every commit is a checkpoint.
+    /// An `mls` group in a cluster with retention.
     MlsRetention,
     /// A `demls` group without roles.
     Demls,

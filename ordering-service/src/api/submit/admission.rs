@@ -281,11 +281,14 @@ impl Admission {
         (tagged != Some(judge)).then(|| Look::refuse(wrong_shard(&self.node, judge, ShardKind::Directory)))
     }
 
-    /// Nothing after the newest checkpoint is ever deleted, so retention would wait for the next one.
+    /// Where retention cannot pass the newest checkpoint, it would wait for the next one.
     fn lacks_needed_tree(&self, shard: &SharedShard, commit: &GroupSubmission) -> bool {
         let is_shortened = |head: Head| {
             (self.node.config.keeping.is_limited() || head.policy.has_retention())
-                && (head.kind == GroupKind::Mls || feature_level::is_active(shard, DEMLS_RETENTION))
+                && match head.kind {
+                    GroupKind::Mls => !feature_level::is_active(shard, feature_level::SPARED_COMMITS),
+                    _ => feature_level::is_active(shard, DEMLS_RETENTION),
+                }
         };
         commit.attachments.as_ref().is_some_and(|attachments| !attachments.basis.is_empty())
             && shard.reader().head(&commit.group_id).is_ok_and(|head| head.is_some_and(is_shortened))

@@ -18,7 +18,7 @@ use super::{
     rows::RecordRow,
 };
 use crate::{
-    feature_level::{ATTACHMENTS, ENDS_AND_BEGINS},
+    feature_level::{ATTACHMENTS, ENDS_AND_BEGINS, SPARED_COMMITS},
     storage::{error::StorageError, limits::PAGE_ENTRIES},
 };
 
@@ -102,7 +102,7 @@ impl ShardReader {
     }
 
     /// How much of the entries up to `upto` may go, so that the ratchet tree can still be rebuilt of every state that is left, and of
-    /// the one after the commit `needed`.
+    /// the one after the commit `needed`. That is all of them where [`spared`](super::spared) keeps the commits for it.
     pub(crate) fn sparing_checkpoints(
         &self,
         group: &[u8],
@@ -111,6 +111,9 @@ impl ShardReader {
         needed: u64,
     ) -> Result<u64, StorageError> {
         let batch = Batch::new(&self.state)?;
+        if head.kind == group_log::GroupKind::Mls && batch.rules()? >= SPARED_COMMITS {
+            return Ok(upto);
+        }
         let Some(last) = record_row(&batch, group, upto)? else { return Ok(0) };
         let next_commit = epochs::commit_ending(&batch, group, Some(head), last.record.epoch_after)?;
         let mut spared = upto;

@@ -31,6 +31,7 @@ mod roster;
 pub(crate) mod rows;
 pub(crate) mod shard;
 mod shown_keys;
+mod spared;
 mod stamps;
 #[cfg(test)]
 mod tests;

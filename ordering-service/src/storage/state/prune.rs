@@ -3,6 +3,8 @@
 //! Records say that their content is gone, and what no row refers to any more is noted: the sweeper removes it from the disk once this
 //! command can not be undone by a crash.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use concordat_proto::{
     convert,
@@ -26,8 +28,9 @@ use super::{
     reader::{ShardReader, get_as},
     rows::RecordRow,
     shard::Rows,
+    spared,
 };
-use crate::storage::error::StorageError;
+use crate::{feature_level::SPARED_COMMITS, storage::error::StorageError};
 
 /// How many marks are passed over in search of a time. A close puts at most 64 into a log.
 const MARKS_IN_A_ROW: usize = 1024;
@@ -54,40 +57,67 @@ pub(super) fn prune(
         return Ok(Outcome::GroupPruned(GroupPruned { pruned_seq, entries: 0 }));
     };
     let entries = contents.end() - contents.start() + 1;
+    let (mut before, mut kept) = (BTreeSet::new(), BTreeSet::new());
     if has_branches {
         prune_forks::give_up(batch, &group, contents, origin)?;
     } else {
+        if let Some(head) = head
+            && batch.rules()? >= SPARED_COMMITS
+        {
+            (before, kept) =
+                (spared::load(batch, &group)?, spared::needed(batch, &group, &head, pruned.seq)?);
+        }
         // Records go, sooner or later: what they say of epochs stays.
         for seq in (*contents.start()).max(2)..=contents.end() + 1 {
             epochs::keep(batch, &group, seq)?;
         }
-        for seq in contents {
-            give_up(batch, &group, seq, origin)?;
+        for seq in before.iter().copied().chain(contents.clone()) {
+            let row = groups::record_row(batch, &group, seq)?;
+            let row = row.ok_or_else(|| batch.rows.bad_row("a record", "it is missing"))?;
+            if contents.contains(&seq) {
+                withdraw(batch, &group, seq, &row)?;
+            }
+            if !kept.contains(&seq) {
+                give_up(batch, &group, seq, row, origin)?;
+            }
+        }
+        if kept != before {
+            spared::store(batch, &group, &kept);
         }
     }
-    for seq in records {
-        batch.delete(&RowKey::Record { group: &group, seq });
+    for seq in before.into_iter().filter(|seq| (2..*records.start()).contains(seq)).chain(records.clone()) {
+        if !kept.contains(&seq) {
+            batch.delete(&RowKey::Record { group: &group, seq });
+        }
     }
     batch.put(&RowKey::Pruned { group: &group }, pruned.encode());
     Ok(Outcome::GroupPruned(GroupPruned { pruned_seq: pruned.seq, entries }))
 }
 
-fn give_up(batch: &mut Batch<'_>, group: &Bytes, seq: u64, origin: Origin) -> Result<(), StorageError> {
-    let Some(row) = groups::record_row(batch, group, seq)? else {
-        return Err(batch.rows.bad_row("a record", "it is missing"));
-    };
+/// Deletes the Welcomes and the reports of a commit that is no longer in the log.
+fn withdraw(batch: &mut Batch<'_>, group: &Bytes, seq: u64, row: &RecordRow) -> Result<(), StorageError> {
+    if let PayloadRef::Submission { index } = row.place
+        && matches!(row.record.kind, EntryKind::Commit | EntryKind::Create)
+    {
+        withdraw_welcomes(batch, group, seq, index)?;
+        let reports = RowKey::Reports { group, seq };
+        if batch.get(&reports)?.is_some() {
+            batch.delete(&reports);
+        }
+    }
+    Ok(())
+}
+
+fn give_up(
+    batch: &mut Batch<'_>,
+    group: &Bytes,
+    seq: u64,
+    row: RecordRow,
+    origin: Origin,
+) -> Result<(), StorageError> {
     // Nothing in the log of an MLS group came with a report.
     match row.place {
-        PayloadRef::Submission { index } => {
-            if matches!(row.record.kind, EntryKind::Commit | EntryKind::Create) {
-                withdraw_welcomes(batch, group, seq, index)?;
-                let reports = RowKey::Reports { group, seq };
-                if batch.get(&reports)?.is_some() {
-                    batch.delete(&reports);
-                }
-            }
-            batch.dropped_after(index, origin.index);
-        }
+        PayloadRef::Submission { index } => batch.dropped_after(index, origin.index),
         PayloadRef::Mark => batch.delete(&RowKey::Mark { group, seq }),
         PayloadRef::Report(_) | PayloadRef::Pruned => {
             return Err(batch

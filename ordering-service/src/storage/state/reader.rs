@@ -430,7 +430,8 @@ impl ShardReader {
             records.push((seq, row));
             Ok(true)
         })?;
-        if records.first().is_some_and(|(first, _)| *first != after_seq + 1) {
+        // Before the start of the log, only some commits have records.
+        if records.last().is_some_and(|(last, _)| *last != after_seq + records.len() as u64) {
             return Err(rows.bad_row("a record", "it is missing"));
         }
         Ok(records)

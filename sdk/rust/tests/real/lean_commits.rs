@@ -158,5 +158,11 @@ async fn retention_that_a_group_chooses_is_not_held_up_by_its_last_checkpoint() 
     }
     others[0].send(&group, "back").await.unwrap();
     assert_eq!(read(&ann, &group).await.last().unwrap(), "bob: back");
+
+    // The commits that rebuild the tree are gone for clients, but not for a gateway that has never seen the group.
+    let first = ReadEntriesRequest { group_id: group.to_bytes(), max_entries: 1, ..Default::default() };
+    assert_eq!(calls.read_entries(first).await.unwrap_err().reason, Some(Reason::Pruned));
+    let service = service.replace_gateway("later").await;
+    assert_eq!(members_in_group_info(&*service.transport("cy"), &group).await, 8);
     service.stop().await;
 }

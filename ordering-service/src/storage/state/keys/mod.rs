@@ -71,6 +71,9 @@ pub(crate) enum RowKey<'a> {
         group: &'a [u8],
         index: u32,
     },
+    Spared {
+        group: &'a [u8],
+    },
     Pruned {
         group: &'a [u8],
     },
@@ -251,6 +254,7 @@ impl RowKey<'_> {
             RowKey::Reported { group, id } => key(REPORTED).name(group).bytes(id),
             RowKey::Mark { group, seq } => key(MARK).name(group).int(seq),
             RowKey::Turn { group, index } => key(TURN).name(group).int(index.into()),
+            RowKey::Spared { group } => key(SPARED).name(group),
             RowKey::Pruned { group } => key(PRUNED).name(group),
             RowKey::Reports { group, seq } => key(REPORTS).name(group).int(seq),
             RowKey::Reopened { group } => key(REOPENED).name(group),

@@ -4,7 +4,7 @@ use super::{KeyBytes, tags::*};
 
 /// The kinds of rows whose keys begin with a group and that are erased after its deletion, in the order of keys. Records come before the
 /// reports that they refer to.
-const OF_A_GROUP: [u8; 20] = [
+const OF_A_GROUP: [u8; 21] = [
     RECORD,
     COMMIT,
     RECENT,
@@ -25,6 +25,7 @@ const OF_A_GROUP: [u8; 20] = [
     HELD_BANS,
     PARTY,
     REMOVAL_EPOCH,
+    SPARED,
 ];
 
 /// Rows of a group that refer to rows under other keys.

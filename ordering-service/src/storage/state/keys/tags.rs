@@ -37,6 +37,7 @@
 //! | 2b | group | the key of the next row of this deleted group to erase |
 //! | 2c | group | the last epoch that began with the removal of a leaf |
 //! | 2d | person, group | the person's stay in the group |
+//! | 2e | group | the entries before the start of its log that are kept to rebuild a ratchet tree |
 //! | 30 | group | the shard it lives in |
 //! | 31 | group | the group whose ReInit names it |
 //! | 40 | client | counts and numbers of its KeyPackages |
@@ -101,6 +102,7 @@ pub(super) const TOMBSTONE: u8 = 0x2a;
 pub(super) const ERASING: u8 = 0x2b;
 pub(super) const REMOVAL_EPOCH: u8 = 0x2c;
 pub(super) const PARTICIPANT: u8 = 0x2d;
+pub(super) const SPARED: u8 = 0x2e;
 pub(super) const SHARD_OF: u8 = 0x30;
 pub(super) const PREDECESSOR: u8 = 0x31;
 pub(super) const KEY_PACKAGES: u8 = 0x40;

@@ -5,7 +5,10 @@ use concordat_proto::{
 use group_log::{ChainVerifier, limits::DEDUPE_WINDOW};
 
 use super::*;
-use crate::{feature_level::ATTACHMENTS, storage::StorageError};
+use crate::{
+    feature_level::{ATTACHMENTS, SPARED_COMMITS},
+    storage::StorageError,
+};
 
 fn prune(group: &str, upto_seq: u64) -> Bytes {
     encode(Cmd::PruneGroup(PruneGroup { group_id: Bytes::copy_from_slice(group.as_bytes()), upto_seq }))
@@ -220,4 +223,41 @@ fn no_checkpoint_goes_that_a_remaining_commit_builds_on() {
     check(&machine.copy_by_snapshot().machine);
     machine.apply_one(prune("g", 4));
     assert_eq!(machine.reader.inbox(b"bob", 0, 10).unwrap().len(), 2, "Welcomes go with their entries");
+}
+
+#[test]
+fn retention_passes_a_checkpoint_and_keeps_only_the_commits_that_rebuild_a_tree() {
+    let mut machine = Machine::new(1);
+    machine.apply([encode(Cmd::UseRules(UseRules { rules: SPARED_COMMITS })), create("g")]);
+    machine.apply([lean(0, &[]), message("g", 1, "m"), lean(1, &[2]), message("g", 2, "m")]);
+    // Enough messages for the records of those commits to leave the window of retries.
+    machine.apply((0..DEDUPE_WINDOW + 50).map(|number| message("g", 2, &number.to_string())));
+    machine.apply([lean(2, &[2, 4])]);
+    let newest = machine.reader.head(b"g").unwrap().unwrap().seq;
+    let prune_all = |machine: &mut Machine| while gone(&machine.apply_one(prune("g", u64::MAX))).1 > 0 {};
+    let stored = |machine: &Machine| -> Vec<u64> {
+        (1..=newest).filter(|seq| machine.reader.entries(b"g", seq - 1, 1, usize::MAX).is_ok()).collect()
+    };
+    prune_all(&mut machine);
+    let check = |machine: &Machine| {
+        let reader = &machine.reader;
+        assert_eq!((reader.pruned(b"g").unwrap().seq, stored(machine)), (newest - 1, vec![2, 4, newest]));
+        let (head, info) = (reader.head(b"g").unwrap().unwrap(), reader.group_info(b"g").unwrap().unwrap());
+        assert_eq!(reader.basis_entries(b"g", &head, &info, 1 << 20).unwrap().len(), 3);
+        assert!(
+            matches!(reader.entries(b"g", 1, 20, usize::MAX), Err(StorageError::Pruned(_))),
+            "a page has no gaps"
+        );
+        assert_eq!(reader.inbox(b"bob", 0, 10).unwrap().len(), 1);
+    };
+    check(&machine);
+    let mut machine = machine.restart();
+    check(&machine);
+    check(&machine.copy_by_snapshot().machine);
+
+    machine.apply([lean(3, &[])]);
+    prune_all(&mut machine);
+    assert_eq!(stored(&machine), [0; 0]);
+    let rows = |tag| machine.dump().iter().filter(|(key, _)| key[0] == tag).count() as u64;
+    assert_eq!((rows(0x11), rows(0x2e)), (DEDUPE_WINDOW + 1, 0));
 }
