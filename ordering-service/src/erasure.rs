@@ -1,4 +1,5 @@
 //! After a device was revoked or a person erased: the leaders have their shards forget it, and every node has the bytes leave its disk.
+//! The same for a whole shard, after it has moved away.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -15,7 +16,7 @@ use crate::{
     feature_level::{self, MEMBERSHIP},
     limits,
     node::{Node, blocking},
-    raft::shard::SharedShard,
+    raft::{peer::Complaints, shard::SharedShard},
     types::{DIRECTORY, ShardId},
 };
 
@@ -122,6 +123,28 @@ pub(crate) async fn scrub(node: Arc<Node>, stop: CancellationToken) {
             }
             let usual = if begun.is_empty() { look_every * limits::SCRUB_CHECKS } else { look_every };
             pause = usual.max(started.elapsed() * limits::SCRUB_PAUSE_FACTOR);
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+/// Erases the replicas that have left this node, until `stop`.
+pub(crate) async fn erase_left_shards(node: Arc<Node>, stop: CancellationToken) {
+    let (mut ticks, complaints) = (ticker(limits::CATALOGUE_INTERVAL), Complaints::default());
+    let work = async {
+        loop {
+            ticks.tick().await;
+            let shards = node.cells.to_erase.lock().clone();
+            for shard in shards {
+                let storage = node.storage.clone();
+                match blocking(move || Ok(storage.erase_shard(shard)?)).await {
+                    Ok(true) => _ = node.cells.to_erase.lock().remove(&shard),
+                    Ok(false) => {}
+                    Err(error) => complaints.complain(&error.to_string(), || {
+                        tracing::warn!(shard, "cannot erase a shard that has left this node: {error}");
+                    }),
+                }
+            }
         }
     };
     stop.run_until_cancelled(work).await;

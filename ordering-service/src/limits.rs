@@ -261,6 +261,10 @@ pub(crate) const FORMER_CLUSTERS: usize = 16;
 pub(crate) const CATALOGUE_ATTEMPTS: u32 = 8;
 /// How often a node syncs its copy of the directory, and updates the metrics of cells.
 pub(crate) const CATALOGUE_INTERVAL: Duration = Duration::from_secs(1);
+/// A node gets votes in a moving shard only if it is less than this behind the leader.
+pub(crate) const MOVE_CATCH_UP: Duration = Duration::from_secs(1);
+/// How often a move that waits is looked at again.
+pub(crate) const MOVE_RETRY: Duration = Duration::from_millis(250);
 /// How long a shard that was added to a ready node may take to elect a leader before the node is no longer ready.
 pub(crate) const NEW_SHARD_GRACE: Duration = Duration::from_secs(30);
 /// How long a gateway that was refused as too old counts in the metric.

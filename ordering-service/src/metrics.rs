@@ -187,6 +187,12 @@ impl NodeMetrics {
         (CELL_HAS_QUORUM, self.cell_labels(cell))
     }
 
+    /// Removes the gauges of a shard that this node no longer serves.
+    pub(crate) fn remove_shard(&self, shard: u32) {
+        let gauges = DESCRIPTIONS.iter().filter(|(_, kind, _)| *kind == service_kit::metrics::Kind::Gauge);
+        gauges.for_each(|(name, ..)| self.shard(name, shard).set(service_kit::metrics::ABSENT));
+    }
+
     fn cell_labels(&self, cell: &str) -> Vec<(&'static str, String)> {
         let region = concordat_proto::catalogue::region_of(cell).to_owned();
         vec![(NODE_ID, self.node.clone()), ("region", region), ("cell", cell.to_owned())]

@@ -220,6 +220,11 @@ impl Node {
         self.shards()?.get(id).ok_or_else(|| wrong_shard(id).into())
     }
 
+    /// A shard whose Raft group runs on this node, even if only to receive a copy.
+    pub(crate) fn replica(&self, id: ShardId) -> Result<&SharedShard, ApiError> {
+        self.shards()?.replica(id).ok_or_else(|| wrong_shard(id).into())
+    }
+
     /// The catalogue in this node's copy of the directory, if the cluster has one.
     pub fn catalogue(&self) -> Option<Arc<Catalogue>> {
         self.cells.catalogue.borrow().clone()
@@ -260,10 +265,16 @@ impl Node {
         if data.iter().all(is_readable) { Ok(data) } else { Err(ApiError::Recovering) }
     }
 
-    /// The shards that this node can vote in: those of its cell, and in `main/1` also the directory. Its readiness depends on them alone.
+    /// The shards that this node can vote in: those of its cell that are not moving, and in `main/1` also the directory.
+    /// Its readiness depends on them alone.
     pub(crate) fn voting_shards(&self) -> impl Iterator<Item = &SharedShard> {
         let all = self.shards.get().into_iter().flat_map(Shards::iter);
-        all.skip(usize::from(!self.config.cell.is_main())).filter(|shard| !self.is_being_added(shard))
+        all.skip(usize::from(!self.config.cell.is_main()))
+            .filter(|shard| !self.is_being_added(shard) && !self.is_moving(shard.id()))
+    }
+
+    fn is_moving(&self, shard: ShardId) -> bool {
+        self.catalogue().is_some_and(|all| all.shard(shard).is_some_and(|listed| listed.transfer.is_some()))
     }
 
     fn is_being_added(&self, shard: &SharedShard) -> bool {

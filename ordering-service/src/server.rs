@@ -221,6 +221,8 @@ impl Running {
         self.tasks.spawn(retention::erase(node.clone(), end.clone()));
         self.tasks.spawn(crate::erasure::forget_departed(node.clone(), end.clone()));
         self.tasks.spawn(crate::erasure::scrub(node.clone(), end.clone()));
+        self.tasks.spawn(crate::erasure::erase_left_shards(node.clone(), end.clone()));
+        self.tasks.spawn(cells::moves::run(node.clone(), end.clone()));
         self.tasks.spawn(leaders::run(node.clone(), end.clone()));
         if let Some(join) = node.config.join.clone() {
             self.tasks.spawn(admit::ask(node.clone(), join, end.clone()));
@@ -318,8 +320,10 @@ impl Running {
             if let Some(error @ StorageError::NewerLevel { .. }) = self.node.storage.failure() {
                 return error.to_string();
             }
-            let shards = self.node.shards.get().into_iter().flat_map(|shards| shards.iter());
-            if let Some(message) = shards.filter_map(|shard| shard.metrics().running_state.err()).next() {
+            let shards = self.node.shards.get().into_iter().flat_map(|shards| shards.replicas());
+            let mut failures =
+                shards.filter_map(|shard| shard.metrics().running_state.err().filter(|_| !shard.is_closed()));
+            if let Some(message) = failures.next() {
                 return message.to_string();
             }
         }

@@ -47,7 +47,8 @@ pub fn status(node: &Node) -> GetStatusResponse {
         cell: if catalogue.is_some() { node.config.cell.to_string() } else { String::new() },
         remote_shards: remote.map(|shard| cells::observe(node, shard)).collect(),
         catalogue,
-        ..GetStatusResponse::default()
+        move_waits_for: node.cells.move_waits_for.lock().clone(),
+        shards_to_erase: node.cells.to_erase.lock().iter().copied().collect(),
     }
 }
 

@@ -31,7 +31,7 @@ pub struct Cells {
     /// A node has reported, so it is known whether there is a catalogue.
     is_known: watch::Sender<bool>,
     started: Instant,
-    /// When the number of shards last grew.
+    /// When a cell last got a shard.
     grown_at: Mutex<Instant>,
 }
 
@@ -77,7 +77,9 @@ impl Cells {
             let is_news =
                 known.as_ref().is_none_or(|known| known.version <= catalogue.version && **known != catalogue);
             if is_news {
-                if known.as_ref().is_none_or(|known| known.data_shards() < catalogue.data_shards()) {
+                let places =
+                    |all: &Catalogue| Vec::from_iter(all.shards.iter().map(|shard| shard.cell.clone()));
+                if known.as_ref().is_none_or(|known| places(known) != places(&catalogue)) {
                     *self.grown_at.lock() = Instant::now();
                 }
                 let catalogue = known.insert(Arc::new(catalogue));
@@ -107,16 +109,20 @@ impl Cells {
             .is_some_and(|(newest, first)| newest.valid_since(cell) > first.version)
     }
 
-    /// Whether some shards are known for less than `limit`, so that their nodes may not be connected yet.
+    /// Whether some shards have been in their cells for less than `limit`, so that their nodes may not be connected yet.
     pub(super) fn have_grown_within(&self, limit: Duration) -> bool {
         self.grown_at.lock().elapsed() < limit
     }
 
-    /// The first shard of the cell that stores `shard`. It stands for that cell wherever a node is chosen.
+    /// The first shard of the cell that stores `shard`. It stands for that cell wherever a node is chosen. A shard that moves is also on the
+    /// nodes of another cell, so it stands only for a cell that has no other.
     pub(super) fn first_shard_beside(&self, shard: u32) -> u32 {
         let newest = self.newest.borrow();
-        let first = newest.as_ref().and_then(|all| all.shards_of(&all.shard(shard)?.cell).next());
-        first.unwrap_or(FIRST_DATA_SHARD)
+        let first = newest.as_ref().and_then(|all| {
+            let cell = &all.shard(shard)?.cell;
+            all.shards.iter().filter(|of| of.cell == *cell).min_by_key(|of| of.transfer.is_some())
+        });
+        first.map_or(FIRST_DATA_SHARD, |first| first.shard)
     }
 
     /// The first shard of each cell.
@@ -142,11 +148,12 @@ impl Cells {
         self.catalogue()?.live_shards().map(|live| live.shard).find(|live| *live >= shard)
     }
 
-    /// The last of the consecutive shards from `shard` on that are in one cell. `None` after the last shard.
+    /// The last of the consecutive shards from `shard` on that are on the same nodes. `None` after the last shard.
     pub(super) fn end_of_run(&self, shard: u32) -> Option<u32> {
         let catalogue = self.catalogue()?;
-        let cell = &catalogue.shard(shard)?.cell;
-        (shard..).take_while(|next| catalogue.shard(*next).is_some_and(|next| next.cell == *cell)).last()
+        let place = |shard: u32| catalogue.shard(shard).map(|of| (&of.cell, &of.transfer));
+        let first = place(shard)?;
+        (shard..).take_while(|next| place(*next) == Some(first)).last()
     }
 
     /// The shard whose tag a group id has.
@@ -203,6 +210,15 @@ mod tests {
         cells.learn(catalogue(4, 4));
         assert!(!report(&cells, "eu/1", 0, catalogue(3, 0)));
         assert!(report(&cells, "eu/1", 4, catalogue(5, 4)));
+    }
+
+    #[test]
+    fn a_moving_shard_does_not_stand_for_the_shards_that_stay() {
+        let (cells, mut moving) = (Cells::default(), catalogue(5, 0));
+        moving.shards[2].transfer = Some(Default::default());
+        cells.learn(moving);
+        assert_eq!((cells.first_shards(), cells.first_shard_beside(3)), ([1, 4].into(), 4));
+        assert_eq!([3, 4].map(|shard| cells.end_of_run(shard)), [Some(3), Some(4)]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -355,6 +355,9 @@ impl Task {
             inbox.note_version(self.cell, version);
         }
         let onward = match (followed, response.response?) {
+            (Followed::Group(group), _) if group.cell.load(Ordering::Relaxed) != self.cell => {
+                Onward::Continue
+            }
             (Followed::Group(group), response) => group.take(response),
             (Followed::Inbox(inbox), Response::Welcomes(welcomes)) => {
                 match inbox.sink.welcomes(welcomes.welcomes) {

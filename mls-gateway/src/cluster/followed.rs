@@ -1,6 +1,6 @@
 //! One followed group: whether the node that it is followed on shows what the cluster has accepted, and whether its log fits.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicU32};
 
 use concordat_proto::{
     convert,
@@ -47,6 +47,8 @@ pub trait GroupSink: Send + Sync + 'static {
 pub struct FollowedGroup {
     pub(super) shard: u32,
     pub(super) sink: Arc<dyn GroupSink>,
+    /// The cell whose stream may deliver to the sink. After a move, the old one still has pages under way.
+    pub(super) cell: AtomicU32,
     node: Mutex<Seen>,
 }
 
@@ -67,7 +69,7 @@ struct Seen {
 
 impl FollowedGroup {
     pub(super) fn new(shard: u32, sink: Arc<dyn GroupSink>) -> Arc<Self> {
-        Arc::new(Self { shard, sink, node: Mutex::default() })
+        Arc::new(Self { shard, sink, cell: AtomicU32::new(0), node: Mutex::default() })
     }
 
     /// The cluster has accepted the entry `seq`.

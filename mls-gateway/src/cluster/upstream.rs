@@ -147,6 +147,9 @@ impl Dispatcher {
                 Followed::Group(group) => self.pool.board().cells.first_shard_beside(group.shard) == *cell,
                 Followed::Inbox(_) => true,
             });
+            if let Some(Followed::Group(group)) = wanted {
+                group.cell.store(*cell, Ordering::Relaxed);
+            }
             // Sending fails only at shutdown.
             match (wanted, before & (1 << cell) != 0) {
                 (Some(what), false) => _ = stream.send(Order::Follow(id, what.clone())),

@@ -140,8 +140,12 @@ impl Admin for AdminApi {
         Ok(Response::new(GiveUpCellResponse {}))
     }
 
-    async fn move_shard(&self, _: Request<MoveShardRequest>) -> Result<Response<MoveShardResponse>, Status> {
-        Err(Status::unimplemented("this node cannot move shards"))
+    async fn move_shard(
+        &self,
+        request: Request<MoveShardRequest>,
+    ) -> Result<Response<MoveShardResponse>, Status> {
+        let catalogue_version = cells::moves::start(&self.node, request.into_inner()).await?;
+        Ok(Response::new(MoveShardResponse { catalogue_version }))
     }
 
     async fn retire_cell(

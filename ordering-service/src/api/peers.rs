@@ -72,7 +72,7 @@ impl PeersApi {
         shard: u32,
     ) -> Result<&SharedShard, ApiError> {
         self.check(from, hello)?;
-        self.node.shard(shard)
+        self.node.replica(shard)
     }
 }
 
@@ -254,18 +254,22 @@ impl Peers for PeersApi {
         let hello = request.get_ref().hello.as_ref();
         self.check(proven(&request), hello)?;
         let (me, asking) = (self.node.identity.node_id, hello.map_or(0, |hello| hello.node_id));
-        let (has_catalogue, generation) =
-            (self.node.catalogue().is_some(), self.node.storage.cell().generation);
+        let catalogue = self.node.catalogue();
         // Ages are taken now, not from the last sample: the asker counts from when it asked.
         let led = self.node.shards()?.iter().filter_map(|shard| {
             let view = shard.view();
             let quorum_at = view.led_quorum_at.filter(|_| view.leader == Some(me))?;
             let quorum_age_ms = u64::try_from(quorum_at.elapsed().as_millis()).unwrap_or(u64::MAX);
             let without_you = shard.node(asking).is_none();
-            // Only other cells need these two. A progress that cannot be read delays the directory, and loses nothing.
-            let is_shared = has_catalogue && shard.id() != DIRECTORY;
-            let (generation, last_departure) =
-                if is_shared { (generation, shard.reader().last_departure().unwrap_or(0)) } else { (0, 0) };
+            // Its data shards are from a backup, or from before a restore, and say nothing about the cluster's.
+            if shard.id() != DIRECTORY && !self.node.cells.is_in_service() {
+                return None;
+            }
+            let (generation, last_departure) = match catalogue.as_ref().filter(|_| shard.id() != DIRECTORY) {
+                // Only other cells need these two. A progress that cannot be read delays the directory, and loses nothing.
+                Some(all) => (all.shard_generation(shard.id()), shard.reader().last_departure().unwrap_or(0)),
+                None => (0, 0),
+            };
             Some(pb::LedShard {
                 shard: shard.id(),
                 term: view.term,
@@ -363,7 +367,7 @@ impl ReplicationStream {
                 let (what, limit) = ("lanes of one stream", limits::LANES_PER_STREAM);
                 return Err(ApiError::Overloaded { what, limit }.into());
             }
-            let shard = match self.node.shard(request.shard) {
+            let shard = match self.node.replica(request.shard) {
                 Ok(shard) => shard.clone(),
                 // Only this lane fails: the node learns of a new shard from the directory, which may be on the same stream.
                 Err(error) => {

@@ -5,7 +5,10 @@ use std::fs;
 use concordat_proto::ordering::v1::RecordBackupRequest;
 
 use crate::{
-    error::ApiError, metrics::LAST_BACKUP_TIMESTAMP_SECONDS, node::Node, storage::marker::replace_file,
+    error::ApiError,
+    metrics::LAST_BACKUP_TIMESTAMP_SECONDS,
+    node::Node,
+    storage::{StorageError, marker::replace_file},
 };
 
 /// In the data directory: the cluster's id and the time in milliseconds since 1970. The id keeps a cluster that is restored into the same
@@ -29,6 +32,12 @@ pub(crate) fn record(node: &Node, backup: &RecordBackupRequest) -> Result<(), Ap
     let newest_ms = now_ms.saturating_sub(backup.age_ms).max(known_ms);
     set_metric(node, newest_ms);
     Ok(replace_file(&node.config.data_dir, FILE, format!("{own} {newest_ms}\n").as_bytes())?)
+}
+
+/// Counts the cell as never backed up, because it has got a shard that its backups lack.
+pub(crate) fn reset(node: &Node) -> Result<(), StorageError> {
+    set_metric(node, 0);
+    replace_file(&node.config.data_dir, FILE, b"")
 }
 
 fn stored_ms(node: &Node) -> Option<u64> {

@@ -72,7 +72,8 @@ impl Manifest {
     fn check(&self) -> Result<(), BackupError> {
         let mut shards: Vec<ShardId> = self.shards.iter().map(|file| file.shard).collect();
         shards.sort_unstable();
-        let last = if self.cell().is_main() { self.data_shards } else { 0 };
+        // With cells, any data shard may have moved away.
+        let last = if self.cell.is_none() { self.data_shards } else { 0 };
         let has_first = shards.iter().copied().take(last as usize + 1).eq(0..=last);
         let is_complete = match (self.version, &self.cell) {
             (WHOLE, None) => has_first && shards.last() == Some(&last),

@@ -83,7 +83,7 @@ async fn send_all(node: &Node, out: &mpsc::Sender<Result<BackupResponse, Status>
     cells::refresh(node).await.map_err(ApiError::from)?;
     cells::require_member(node)?;
     if layout() != before {
-        return Err(Status::aborted("shards were added during the backup: make it again"));
+        return Err(Status::aborted("shards were added or moved during the backup: make it again"));
     }
     send(Part::End(BackupEnd {})).await
 }

@@ -119,7 +119,7 @@ pub(crate) fn require_quorum(node: &Node, cell: &str) -> Result<(), ApiError> {
 }
 
 /// The nodes of a cell, and whether each should vote in its shards. A learner of `main/1` stays one until it is promoted.
-fn nodes_of(node: &Node, cell: &str) -> Vec<(NodeId, NodeInfo, bool)> {
+pub(super) fn nodes_of(node: &Node, cell: &str) -> Vec<(NodeId, NodeInfo, bool)> {
     let Some(directory) = node.shards.get().map(|shards| shards.directory().membership()) else {
         return Vec::new();
     };
@@ -128,12 +128,12 @@ fn nodes_of(node: &Node, cell: &str) -> Vec<(NodeId, NodeInfo, bool)> {
     own.map(|(id, info)| (*id, info.clone(), votes(*id))).collect()
 }
 
-fn parse_cell(name: &str) -> Result<CellName, ApiError> {
+pub(super) fn parse_cell(name: &str) -> Result<CellName, ApiError> {
     name.parse().map_err(|_| bad("cell", "REGION/NUMBER, such as eu/1", format!("{name:?}")))
 }
 
 /// The nodes that answer pings, and this one.
-fn responding(node: &Node) -> BTreeSet<NodeId> {
+pub(super) fn responding(node: &Node) -> BTreeSet<NodeId> {
     let mut nodes = node.reach.reachable(node.timing.alive_within());
     nodes.insert(node.identity.node_id);
     nodes
@@ -183,7 +183,10 @@ pub(crate) async fn add_shards(node: &Node, request: AddShardsRequest) -> Result
 async fn complete_members(node: &Node, cell: &str, shards: &[ShardId]) -> Result<(), ApiError> {
     catch_up(node).await?;
     let (catalogue, nodes, responding) = (current(node), nodes_of(node, cell), responding(node));
-    for shard in shards.iter().filter_map(|shard| catalogue.shard(*shard)) {
+    // The leader of a shard that moves sets its members itself.
+    for shard in
+        shards.iter().filter_map(|shard| catalogue.shard(*shard)).filter(|shard| shard.transfer.is_none())
+    {
         let change = async |change| administer(node, shard.shard, change, ADMIN_TIMEOUT).await;
         let is_first = |id: NodeId| shard.first_voters.iter().any(|voter| voter.node_id == id);
         // A node that is down asks to be added when it starts.

@@ -3,14 +3,16 @@
 //! Every node has a copy of the directory, and follows the catalogue in that copy. A cluster without a catalogue is the single cell `main/1`.
 
 pub(crate) mod change;
+pub(crate) mod moves;
 mod name;
 pub(crate) mod origin;
+mod replicas;
 pub(crate) mod restored;
 pub(crate) mod rules;
 mod silence;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -31,7 +33,10 @@ use crate::{
     error::ApiError,
     limits,
     node::Node,
-    raft::{peer::Complaints, shards::StartError, wire::disk_id_in},
+    raft::{
+        peer::Complaints,
+        shards::{Shards, StartError},
+    },
     storage::cell::Stage,
     types::{DIRECTORY, NodeId, NodeInfo, ShardId},
 };
@@ -43,6 +48,10 @@ pub(crate) struct Cells {
     pub(crate) catalogue: watch::Sender<Option<Arc<Catalogue>>>,
     is_in_service: AtomicBool,
     refreshing: Mutex<()>,
+    /// Closed replicas of which bytes may remain on the disk.
+    pub(crate) to_erase: parking_lot::Mutex<BTreeSet<ShardId>>,
+    /// Empty unless this node leads a shard whose move is waiting.
+    pub(crate) move_waits_for: parking_lot::Mutex<String>,
 }
 
 impl Cells {
@@ -85,36 +94,19 @@ pub(crate) async fn refresh(node: &Node) -> Result<(), StartError> {
     node.storage.sync_committed(DIRECTORY).await?;
     let (own, disk_id) = (node.storage.cell(), &node.identity.disk_id[..]);
     let is_member = rules::cell_of(&catalogue, disk_id) == Some(own.name.as_str());
+    // First, so that a node of an ended generation never reports its replicas with the new one.
+    node.cells.is_in_service.fetch_and(is_member, Ordering::Relaxed);
     if node.catalogue().is_none_or(|known| known.version != catalogue.version) {
-        for listed in catalogue.shards.iter().filter(|shard| is_member && shard.cell == own.name.as_str()) {
-            let shard = shards.open(listed.shard).await?;
-            if shard.progress().last.is_none()
-                && let Some(voters) = first_voters(listed, disk_id)
-            {
-                if own.generation > 0 && voters.len() == 1 {
-                    restored::form_after_loss(node, shard, voters).await?;
-                } else if let Err(error) = shard.form(voters).await {
-                    tracing::debug!(shard = listed.shard, "another node has formed the shard first: {error}");
-                }
-            }
-        }
+        replicas::follow(node, shards, &catalogue, is_member).await?;
         tracing::info!(version = catalogue.version, cell = %own.name, "applied the catalogue of cells");
         let catalogue = Arc::new(catalogue);
         node.clock.follow(catalogue.clone());
         node.cells.catalogue.send_replace(Some(catalogue));
+        // A shard that has arrived may have Welcomes for the inboxes that are followed here.
+        node.hub.all_changed();
     }
     node.cells.is_in_service.store(is_member && own.stage != Stage::Restored, Ordering::Relaxed);
     Ok(())
-}
-
-/// The shard's first voters, if this disk is one of them. They all form it with the same membership, so Raft sees one group.
-fn first_voters(shard: &CellShard, disk_id: &[u8]) -> Option<BTreeMap<NodeId, NodeInfo>> {
-    shard.first_voters.iter().find(|voter| voter.disk_id == disk_id)?;
-    let voter = |voter: &CellMember| {
-        let CellMember { node_id, peer_address, address, site, .. } = voter.clone();
-        Some((node_id, NodeInfo { peer_address, address, site, disk_id: disk_id_in(&voter.disk_id).ok()? }))
-    };
-    shard.first_voters.iter().map(voter).collect()
 }
 
 /// Returns once this node has every change of the directory, the catalogue included, that was accepted before the call.
@@ -162,11 +154,11 @@ pub(crate) fn neighbours(node: &Node) -> BTreeMap<NodeId, NodeInfo> {
     nodes
 }
 
-/// Whether another node matters for this node's quorum checks, because it is in the same cell or leads the directory.
+/// Whether another node matters for this node's quorum checks, because it is in the same cell or leads one of its shards.
 pub(crate) fn is_close(node: &Node, id: NodeId, info: &NodeInfo) -> bool {
     let Some(catalogue) = node.catalogue() else { return true };
     rules::cell_of(&catalogue, &info.disk_id) == Some(node.config.cell.as_str())
-        || node.shards.get().is_some_and(|shards| shards.directory().view().leader == Some(id))
+        || node.shards.get().is_some_and(|shards| shards.iter().any(|shard| shard.view().leader == Some(id)))
 }
 
 /// Builds the catalogue entry of a node.
@@ -176,7 +168,7 @@ pub(crate) fn member(node_id: NodeId, info: &NodeInfo, cell: &str, generation: u
     CellMember { node_id, disk_id, cell, generation, peer_address, address, site }
 }
 
-/// The catalogue for gateways and operators. It lists the current nodes of every cell, and omits the first voters.
+/// The catalogue for gateways and operators. It lists the current nodes of every cell, and omits the disks.
 pub(crate) fn published(node: &Node) -> Option<Catalogue> {
     let mut catalogue = Catalogue::clone(&*node.catalogue()?);
     let current = |(node_id, NodeInfo { address, disk_id, .. })| {
@@ -184,7 +176,10 @@ pub(crate) fn published(node: &Node) -> Option<Catalogue> {
         Some(CellMember { node_id, cell, address, ..CellMember::default() })
     };
     catalogue.members = node.nodes().into_iter().filter_map(current).collect();
-    catalogue.shards.iter_mut().for_each(|shard| shard.first_voters.clear());
+    for shard in &mut catalogue.shards {
+        shard.first_voters.clear();
+        shard.left_disks.clear();
+    }
     catalogue.former_clusters.clear();
     Some(catalogue)
 }
@@ -202,6 +197,11 @@ pub(crate) fn observe(node: &Node, shard: ShardId) -> RemoteShard {
 fn record_metrics(node: &Node, gauges: &mut GaugeSet) {
     let Some(catalogue) = node.catalogue() else { return };
     node.metrics.own_cell(node.config.cell.as_str());
+    node.shards
+        .get()
+        .into_iter()
+        .flat_map(Shards::not_served)
+        .for_each(|shard| node.metrics.remove_shard(shard));
     let mut cells = BTreeMap::new();
     for CellShard { shard, cell, .. } in catalogue.live_shards() {
         *cells.entry(cell).or_insert(true) &= observe(node, *shard).has_quorum;

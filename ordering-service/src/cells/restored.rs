@@ -12,7 +12,7 @@ use concordat_proto::{
 use group_log::ClientId;
 use tokio::time::sleep;
 
-use super::{catch_up, change::update, member, origin, refresh, rules};
+use super::{catch_up, change::update, member, moves::rules::leave_foreign, origin, refresh, rules};
 use crate::{
     branches,
     cluster::change::administer,
@@ -84,9 +84,12 @@ async fn start_new_cluster(node: &Node) -> Result<(), ApiError> {
     let info = node.shards()?.node(me).ok_or(ApiError::NoCluster)?;
     let first = member(me, &info, node.config.cell.as_str(), 0);
     let former = node.storage.cell().origin;
+    let restored: Vec<_> = node.shards()?.data().map(|shard| shard.id()).collect();
     update(node, |catalogue| {
         former.iter().for_each(|former| origin::record(catalogue, former));
-        rules::start_new_cluster(catalogue, &first)
+        rules::start_new_cluster(catalogue, &first)?;
+        leave_foreign(catalogue, &first, &restored);
+        Ok(())
     })
     .await
 }

@@ -1,7 +1,7 @@
 //! The rules for changing the catalogue. They are pure, and applying one twice is the same as applying it once.
 //!
 //! Invariants:
-//! - A shard keeps its number and its tag, and no two shards share a tag.
+//! - A shard keeps its number and its tag, and no two shards share a tag. Only a [move](super::moves::rules) changes its cell.
 //! - A shard is lost only if its cell was given up and the operator names it. It then stays lost.
 //! - A shard's first voters change only if its cell was given up, so each generation forms a shard at most once.
 //! - Only disks of a cell's current generation belong to the cell.
@@ -11,6 +11,7 @@ use concordat_proto::{
     ordering::v1::{Catalogue, Cell, CellMember, CellShard, CellState},
 };
 
+use super::moves::rules::{abandon, has_been_elsewhere, leave_foreign};
 use crate::{
     limits::{CATALOGUE_MEMBERS, DATA_SHARDS},
     types::ShardId,
@@ -27,6 +28,14 @@ pub(crate) struct Candidate {
     pub(crate) member: CellMember,
     /// The shards that it has restored from a backup, if it was restored.
     pub(crate) restored_shards: Option<Vec<ShardId>>,
+}
+
+#[cfg(test)]
+impl Candidate {
+    /// A node with an empty disk.
+    pub(crate) fn empty(member: CellMember) -> Self {
+        Self { member, restored_shards: None }
+    }
 }
 
 /// Version 0, which describes a cluster without a catalogue and is never stored.
@@ -89,7 +98,20 @@ pub(crate) fn admit(
         }
         _ => {}
     }
-    if let Some(foreign) = restored_shards.iter().flatten().find(|shard| !shards.contains(shard)) {
+    let restored = restored_shards.as_deref().unwrap_or_default();
+    let is_lacking =
+        |of: &&CellShard| of.cell == *name && !of.previous_cell.is_empty() && !restored.contains(&of.shard);
+    if state == CellState::AwaitsRestore
+        && let Some(CellShard { shard, previous_cell, .. }) = catalogue.shards.iter().find(is_lacking)
+    {
+        return Err(format!(
+            "the backup of node {node_id} lacks shard {shard}, which has moved from {previous_cell} to {name}: restore a backup that has \
+             it, or accept the loss of its groups with `admin give-up-cell {name} --without-backup`"
+        ));
+    }
+    let is_known =
+        |shard: ShardId| shards.contains(&shard) || catalogue.shard(shard).is_some_and(has_been_elsewhere);
+    if let Some(foreign) = restored.iter().find(|shard| !is_known(**shard)) {
         return Err(format!(
             "node {node_id} has restored shard {foreign}, which the directory does not list for cell {name}: restore {MAIN_CELL} again \
              with --directory-from and this cell's backup"
@@ -107,6 +129,7 @@ pub(crate) fn admit(
     }
     catalogue.members.retain(|listed| listed.disk_id != member.disk_id);
     catalogue.members.push(member.clone());
+    leave_foreign(catalogue, member, restored);
     match catalogue.cells.iter_mut().find(|cell| cell.name == *name) {
         Some(cell) => cell.set_state(CellState::Unspecified),
         None => catalogue.cells.push(Cell { name: name.clone(), ..Cell::default() }),
@@ -149,6 +172,7 @@ pub(crate) fn give_up(catalogue: &mut Catalogue, name: &str, has_backup: bool) -
             "cell {MAIN_CELL} votes in the directory, and cannot be given up: if it is lost, use `restore --directory-from`"
         ));
     }
+    abandon(catalogue, name);
     let next_version = catalogue.version + 1;
     let cell = cell_mut(catalogue, name)?;
     match cell.state() {
@@ -167,9 +191,16 @@ pub(crate) fn retire(catalogue: &mut Catalogue, name: &str, lost: &[ShardId]) ->
         return Err(format!("cell {MAIN_CELL} votes in the directory, and cannot be retired"));
     }
     let (shards, next_version) = (Vec::from_iter(catalogue.shards_of(name)), catalogue.version + 1);
+    let is_involved = |shard: &CellShard| shard.moving().is_some_and(|(_, other)| other == name);
+    let is_in_a_move = catalogue.shards.iter().any(is_involved);
     let cell = cell_mut(catalogue, name)?;
     match cell.state() {
         CellState::Retired => return Ok(()),
+        CellState::Unspecified if is_in_a_move => {
+            return Err(format!(
+                "a shard is moving to or from cell {name}: wait until `admin status` no longer shows it"
+            ));
+        }
         CellState::Unspecified if !shards.is_empty() => {
             return Err(format!(
                 "cell {name} is in service with the shards {shards:?}: move them to other cells first, with `retire-cell {name} --to CELL`"
@@ -192,7 +223,7 @@ pub(crate) fn retire(catalogue: &mut Catalogue, name: &str, lost: &[ShardId]) ->
     Ok(())
 }
 
-pub(super) fn cell_mut<'a>(catalogue: &'a mut Catalogue, name: &str) -> Result<&'a mut Cell, Rejection> {
+pub(crate) fn cell_mut<'a>(catalogue: &'a mut Catalogue, name: &str) -> Result<&'a mut Cell, Rejection> {
     let known = names(catalogue);
     let cell = catalogue.cells.iter_mut().find(|cell| cell.name == name);
     cell.ok_or_else(|| format!("there is no cell {name}: the cluster has {known}"))
@@ -206,6 +237,7 @@ pub(crate) fn needs_moves(catalogue: &Catalogue) -> bool {
 
 /// Adapts a restored catalogue to a new cluster whose only node is `first`.
 pub(crate) fn start_new_cluster(catalogue: &mut Catalogue, first: &CellMember) -> Result<(), Rejection> {
+    abandon(catalogue, MAIN_CELL);
     let others: Vec<String> = catalogue.cells.iter().map(|cell| cell.name.clone()).collect();
     others.iter().filter(|name| *name != MAIN_CELL).try_for_each(|name| give_up(catalogue, name, true))?;
     form_anew(catalogue, first);

@@ -25,8 +25,9 @@ use super::{
     gateways, groups,
     health::Health,
     members::{ask, members},
+    moves,
     output::{self, Output},
-    retire, shrink, support, table,
+    shrink, support, table,
 };
 
 /// How long one of several servers may take to answer.
@@ -131,9 +132,12 @@ enum Call {
     /// Remove all nodes of a lost cell, so that the cell can be restored from its backup. Without --yes,
     /// only lists its nodes and shards.
     GiveUpCell(cells::GiveUp),
-    /// Remove a cell from the cluster. It must have no shards, or have been given up: its groups are then
-    /// lost. Without --yes, only prints the consequences.
-    RetireCell(retire::Retire),
+    /// Move a data shard to another cell while it keeps serving, and erase it from the old disks. The move
+    /// continues if the command is interrupted: run it again to watch it, or name the old cell to turn it back.
+    MoveShard(moves::Move),
+    /// Move the shards of a cell to other cells, and remove the cell and its nodes from the cluster. For a cell
+    /// that was given up, its groups are lost instead. Without --yes, only prints the consequences.
+    RetireCell(moves::Retire),
     /// Promote learners to voters in every shard.
     Promote {
         /// Ids of the learners.
@@ -273,7 +277,8 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
         }
         Call::Backup(_) | Call::AddShards(_) => unreachable!("it chooses its server itself"),
         Call::GiveUpCell(args) => cells::give_up(&network, &mut client, args).await?,
-        Call::RetireCell(args) => retire::run(&mut client, args).await?,
+        Call::MoveShard(args) => moves::move_shard(&network, &admin.server, args).await?,
+        Call::RetireCell(args) => moves::retire(&network, &admin.server, args).await?,
         Call::Status { output } => {
             let status = status(&mut client).await?;
             match output {

@@ -3,8 +3,9 @@
 use std::{fmt::Write, time::Duration};
 
 use clap::Args;
+use concordat_proto::catalogue::MAIN_CELL;
 use concordat_proto::ordering::v1::{
-    AddShardsRequest, CellState, GetStatusResponse, GiveUpCellRequest, admin_client::AdminClient,
+    AddShardsRequest, CellShard, CellState, GetStatusResponse, GiveUpCellRequest, admin_client::AdminClient,
 };
 use serde::Serialize;
 use service_kit::{channel::Channel, net::SharedNetwork};
@@ -14,6 +15,7 @@ use tonic::Code;
 use super::{
     admin::{connect_to_any, status, told},
     members::{members, probe},
+    moves::describe_move,
     progress::Progress,
     table::write_rows,
 };
@@ -133,6 +135,15 @@ pub(super) struct CellSummary {
     pub(super) shards: Vec<u32>,
     pub(super) shards_without_quorum: Vec<u32>,
     pub(super) is_given_up: bool,
+    /// The shard that moves to or from this cell, and how far it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) moving: Option<Moving>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Moving {
+    pub(super) shard: u32,
+    progress: String,
 }
 
 /// The cells that have nodes or shards. Empty for a cluster without a catalogue.
@@ -142,7 +153,19 @@ pub(super) fn summarize(status: &GetStatusResponse) -> Vec<CellSummary> {
         status.shards.iter().any(|own| own.shard == *shard && own.has_quorum)
             || status.remote_shards.iter().any(|remote| remote.shard == *shard && remote.has_quorum)
     };
+    let moving = |cell: &str| {
+        let is_involved = |shard: &&CellShard| {
+            shard.moving().is_some_and(|(_, other)| [other, &shard.cell].contains(&cell))
+        };
+        let shard = catalogue.shards.iter().find(is_involved)?;
+        let separator = if status.move_waits_for.is_empty() { "" } else { ": " };
+        Some(Moving {
+            shard: shard.shard,
+            progress: format!("{}{separator}{}", describe_move(shard)?, status.move_waits_for),
+        })
+    };
     let cells = catalogue.cells.iter().map(|cell| CellSummary {
+        moving: moving(&cell.name),
         name: cell.name.clone(),
         nodes: catalogue
             .members
@@ -166,7 +189,12 @@ pub(super) fn write_table(text: &mut String, cells: &[CellSummary]) {
     rows.extend(cells.iter().map(|cell| {
         let state = match &cell.shards_without_quorum[..] {
             _ if cell.is_given_up => "GIVEN UP: waiting for its restore".to_owned(),
-            _ if cell.shards.is_empty() => "NO SHARDS: run `admin add-shards`".to_owned(),
+            [] if cell.moving.is_some() => {
+                cell.moving.iter().map(|moving| format!("available; {}", moving.progress)).collect()
+            }
+            _ if cell.shards.is_empty() && cell.name != MAIN_CELL => {
+                "NO SHARDS: run `admin add-shards`".to_owned()
+            }
             [] => "available".to_owned(),
             shards => format!("NO QUORUM seen for {}", list(shards)),
         };

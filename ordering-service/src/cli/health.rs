@@ -97,7 +97,9 @@ impl Health {
             answers.values().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
         let mut ids: BTreeSet<u32> =
             statuses.iter().flat_map(|status| status.shards.iter().map(|shard| shard.shard)).collect();
-        let newest = statuses.iter().max_by_key(|status| status.catalogue.as_ref().map(|all| all.version));
+        let newest = statuses.iter().max_by_key(|status| {
+            (status.catalogue.as_ref().map(|all| all.version), status.move_waits_for.len())
+        });
         let mut cells = newest.map(|status| cells::summarize(status)).unwrap_or_default();
         // Also those shards of which no node answers.
         ids.extend(cells.iter().flat_map(|cell| &cell.shards));
@@ -161,12 +163,15 @@ fn judge_cell(cell: &mut CellSummary, shards: &[ShardHealth], problems: &mut Vec
     let votes =
         |node: &u64| name != MAIN_CELL || shards.first().is_some_and(|first| first.voters.contains(node));
     let voters: BTreeSet<u64> = cell.nodes.iter().copied().filter(votes).collect();
+    let is_moving = |shard: u32| cell.moving.as_ref().is_some_and(|moving| moving.shard == shard);
     if cell.is_given_up {
         problems.push(format!("cell {name}: it was given up: restore it with `restore --cluster-id`, or run `admin retire-cell {name}`"));
-    } else if total == 0 {
+    } else if total == 0 && name != MAIN_CELL && cell.moving.is_none() {
         problems
-            .push(format!("cell {name}: it has no shards: run `admin add-shards --cell {name} --total 4`"));
-    } else if let Some(shard) = own().find(|shard| shard.has_quorum && shard.voters != voters) {
+            .push(format!("cell {name}: it has no shards: run `admin add-shards --cell {name} --total 4`, or `admin retire-cell {name}`"));
+    } else if let Some(shard) =
+        own().find(|shard| shard.has_quorum && shard.voters != voters && !is_moving(shard.shard))
+    {
         problems.push(format!(
             "cell {name}: the voters of shard {} are not the cell's nodes: if that lasts, run `admin add-shards --cell {name} --total {total}`",
             shard.shard

@@ -44,6 +44,9 @@ pub(crate) async fn carry_out(
         return Ok(Answer::NotLeader);
     }
     match change {
+        Change::AddLearner(_) | Change::Promote(_) if !is_for_own_cell(node, shard, &change).await? => {
+            Ok(Answer::Done)
+        }
         Change::AddLearner(learner) => add_learner(shard, learner, deadline).await,
         Change::Promote(voters) => promote(shard, voters.node_ids.into_iter().collect(), deadline).await,
         Change::Remove(node_id) => remove(node, shard, node_id, deadline).await,
@@ -66,6 +69,20 @@ pub(crate) async fn carry_out(
         Change::ErasePerson(client_id) => {
             depart(node, shard, Depart { client_id, erases_person: true }).await
         }
+    }
+}
+
+/// False if the shard has moved away from the cell of the nodes that are to be added or promoted.
+async fn is_for_own_cell(node: &Node, shard: &Shard, change: &Change) -> Result<bool, ApiError> {
+    let member = match change {
+        Change::AddLearner(learner) => learner.node.as_ref().map(wire::node_in).transpose()?,
+        // The nodes of one request are in one cell.
+        Change::Promote(voters) => voters.node_ids.first().and_then(|id| node.shards.get()?.node(*id)),
+        _ => None,
+    };
+    match member {
+        Some(member) => cells::moves::may_join(node, shard, &member).await,
+        None => Ok(true),
     }
 }
 
@@ -224,7 +241,11 @@ pub(crate) fn lag(shard: &Shard, node_id: NodeId) -> Option<u64> {
     Some(metrics.last_log_index.unwrap_or(0).saturating_sub(matched))
 }
 
-async fn write(shard: &Shard, change: MemberChange, deadline: Instant) -> Result<Answer, ApiError> {
+pub(crate) async fn write(
+    shard: &Shard,
+    change: MemberChange,
+    deadline: Instant,
+) -> Result<Answer, ApiError> {
     let Ok(changed) = timeout_at(deadline, shard.change_members(change)).await else {
         return Err(unfinished(format!("changing the membership of shard {}", shard.id())));
     };
@@ -256,6 +277,11 @@ pub(crate) async fn administer(
     change: Change,
     limit: Duration,
 ) -> Result<(), ApiError> {
+    if node.catalogue().is_some_and(|all| all.shard(shard).is_some_and(|listed| listed.is_lost())) {
+        return Err(ApiError::Precondition(format!(
+            "shard {shard} and its groups were lost when its cell was retired"
+        )));
+    }
     let deadline = Instant::now() + limit;
     loop {
         let answer = match node.leader_of(shard) {

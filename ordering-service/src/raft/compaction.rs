@@ -56,7 +56,7 @@ pub(crate) async fn run(
             _ = ticks.tick() => {}
         }
         let full = reach.full_disks(away_after);
-        for shard in shards.get().into_iter().flat_map(|shards| shards.iter()) {
+        for shard in shards.get().into_iter().flat_map(|shards| shards.replicas()) {
             // It has stopped: whoever needs it says so.
             let _ = shard.purge(&compaction, away_after, &full).await;
         }

@@ -54,6 +54,10 @@ pub struct Shard {
     started_with: Option<u64>,
     started_at: Instant,
     is_recovered: AtomicBool,
+    /// The replica takes part in Raft, but belongs to another cell.
+    is_hidden: AtomicBool,
+    /// The replica has left this node for good.
+    pub(super) is_closed: AtomicBool,
     /// The shard is known to be at least at this level; see [`crate::feature_level`].
     pub(crate) feature_level: AtomicU32,
     /// The log holds deleted messages up to this index; 0 for none.
@@ -98,6 +102,8 @@ impl Shard {
             started_with,
             started_at: Instant::now(),
             is_recovered: AtomicBool::new(false),
+            is_hidden: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
             feature_level,
             erase_upto: AtomicU64::new(0),
         }
@@ -105,6 +111,23 @@ impl Shard {
 
     pub fn id(&self) -> ShardId {
         self.id
+    }
+
+    pub(crate) fn set_hidden(&self, is_hidden: bool) {
+        self.is_hidden.store(is_hidden, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
+    /// Whether this node answers gateways for the shard. A voter does even if its catalogue is behind, because it may be elected.
+    pub(crate) fn is_served(&self) -> bool {
+        let votes = || {
+            let server = self.server.borrow_watched();
+            server.membership_config.voter_ids().any(|voter| voter == server.id)
+        };
+        !self.is_closed() && (!self.is_hidden.load(Ordering::Relaxed) || votes())
     }
 
     /// What was applied, for reading.
@@ -242,7 +265,9 @@ impl Shard {
 
     /// Changes who belongs to the shard. False if this node does not lead it, or not yet; the inner error says why it is not possible now.
     pub async fn change_members(&self, change: MemberChange) -> Result<Result<bool, String>, Stopped> {
-        match self.raft.change_membership(change, false).await {
+        // The old voters of a shard that moves go on serving it, as learners, until gateways have turned to the new ones.
+        let keeps_voters_as_learners = matches!(change, MemberChange::ReplaceAllVoters(_));
+        match self.raft.change_membership(change, keeps_voters_as_learners).await {
             Ok(_) => Ok(Ok(true)),
             Err(RaftError::APIError(
                 ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_)

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering},
 };
 
 use service_kit::rng::Randomness;
@@ -24,7 +24,8 @@ use crate::{
 #[derive(Clone, Default)]
 pub struct SharedShards(Arc<OnceLock<Shards>>);
 
-/// The shards that this node stores: the directory, and the data shards of its cell. Shards are added while it runs, and never closed.
+/// The shards that this node stores: the directory, and the data shards of its cell. Most methods see only those that it
+/// [serves](Shard::is_served). A shard that was closed is never opened again.
 pub struct Shards {
     directory: SharedShard,
     /// By shard number, starting with 1.
@@ -68,21 +69,49 @@ impl Shards {
         let directory = start_one(DIRECTORY, &parts, &config).await?;
         let shards = Self { directory, data: std::array::from_fn(|_| OnceLock::new()), parts, config };
         for id in (1..=bootstrapped).chain(shards.parts.storage.shards()) {
-            shards.open(id).await?;
+            if !shards.parts.storage.is_erased(id) {
+                shards.open(id, false).await?;
+            }
         }
         Ok(shards)
     }
 
     /// Starts a shard unless it runs already. Calls must not overlap.
-    pub(crate) async fn open(&self, id: ShardId) -> Result<&SharedShard, StartError> {
-        if let Some(shard) = self.get(id) {
+    pub(crate) async fn open(&self, id: ShardId, is_hidden: bool) -> Result<&SharedShard, StartError> {
+        if let Some(shard) = self.slot(id) {
             return Ok(shard);
         }
         let too_high =
             || StartError::Raft { shard: id, message: format!("the highest shard is {DATA_SHARDS}") };
         let slot = self.data.get(id as usize - 1).ok_or_else(too_high)?;
         let shard = start_one(id, &self.parts, &self.config).await?;
+        shard.set_hidden(is_hidden);
         Ok(slot.get_or_init(|| shard))
+    }
+
+    /// Stops a data shard for good. False if this process never opened it.
+    pub(crate) async fn close(&self, id: ShardId) -> bool {
+        let Some(shard) = self.slot(id).filter(|_| id != DIRECTORY) else { return false };
+        shard.is_closed.store(true, Ordering::SeqCst);
+        // An error means that it has stopped already.
+        let _ = shard.raft.shutdown().await;
+        true
+    }
+
+    /// Every Raft group that runs, including those that are not served.
+    pub fn replicas(&self) -> impl Iterator<Item = &SharedShard> {
+        let data = self.data.iter().filter_map(OnceLock::get).filter(|shard| !shard.is_closed());
+        std::iter::once(&self.directory).chain(data)
+    }
+
+    /// A Raft group that runs, even if it is not served.
+    pub(crate) fn replica(&self, id: ShardId) -> Option<&SharedShard> {
+        self.slot(id).filter(|shard| !shard.is_closed())
+    }
+
+    /// The shards that were opened, and are hidden or closed now.
+    pub(crate) fn not_served(&self) -> impl Iterator<Item = ShardId> {
+        self.data.iter().filter_map(OnceLock::get).filter(|shard| !shard.is_served()).map(|shard| shard.id())
     }
 
     /// Every shard of this node, the directory first.
@@ -92,10 +121,14 @@ impl Shards {
 
     /// The data shards of this node, in order.
     pub fn data(&self) -> impl DoubleEndedIterator<Item = &SharedShard> {
-        self.data.iter().filter_map(OnceLock::get)
+        self.data.iter().filter_map(OnceLock::get).filter(|shard| shard.is_served())
     }
 
     pub fn get(&self, id: ShardId) -> Option<&SharedShard> {
+        self.slot(id).filter(|shard| shard.is_served())
+    }
+
+    fn slot(&self, id: ShardId) -> Option<&SharedShard> {
         match id.checked_sub(1) {
             None => Some(&self.directory),
             Some(index) => self.data.get(index as usize)?.get(),
@@ -126,7 +159,7 @@ impl Shards {
 
     /// Stops every shard. What was acknowledged is on disk already.
     pub async fn stop(&self) {
-        for shard in self.iter() {
+        for shard in self.replicas() {
             // An error means that it has stopped already.
             let _ = shard.raft.shutdown().await;
         }

@@ -5,6 +5,7 @@
 
 pub mod cell;
 mod database;
+mod erase;
 pub mod error;
 pub mod folder;
 pub mod limits;
@@ -20,7 +21,12 @@ mod synced;
 pub mod types;
 pub mod wire;
 
-use std::{collections::BTreeMap, fs, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -62,6 +68,10 @@ struct Inner {
     sweeper: Arc<Sweeper>,
     pipeline: Pipeline,
     shards: Mutex<BTreeMap<ShardId, Arc<ShardState>>>,
+    /// Alive while Raft holds the shard's log or state machine.
+    writers: Mutex<BTreeMap<ShardId, Weak<Arc<Inner>>>>,
+    /// Shards that this disk never stores again.
+    erased: Mutex<BTreeSet<ShardId>>,
     marker: Mutex<DiskIdentity>,
     cell: Mutex<DiskCell>,
     /// For [`Storage::sync_committed`]: the commit index of each shard that it has synced.
@@ -104,6 +114,8 @@ impl Storage {
             sweeper,
             pipeline,
             shards: Mutex::default(),
+            writers: Mutex::default(),
+            erased: Mutex::new(erase::marked(&*medium)?),
             marker: Mutex::new(marker),
             cell: Mutex::new(DiskCell::read(path)?),
             synced_commits: Mutex::default(),
@@ -183,15 +195,16 @@ impl Storage {
             return Err(StorageError::Invalid(message));
         }
         let state = self.0.state(shard)?;
-        let keep: Arc<dyn Send + Sync> = self.0.clone();
+        let keep = Arc::new(self.0.clone());
+        self.0.writers.lock().insert(shard, Arc::downgrade(&keep));
         let log = LogStore {
             log: state.log.clone(),
             queue: state.queue.clone(),
             sweep: self.0.sweeper.clone(),
             _keep: keep.clone(),
         };
-        let state_machine = StateMachine { state: state.clone(), keep: keep.clone() };
-        Ok(Shard { log, state_machine, reader: ShardReader { state, _keep: keep } })
+        let state_machine = StateMachine { state: state.clone(), keep };
+        Ok(Shard { log, state_machine, reader: ShardReader { state, _keep: self.0.clone() } })
     }
 
     /// A shard as it is applied now, as the bytes of a snapshot.
@@ -329,6 +342,9 @@ impl Inner {
         let mut shards = self.shards.lock();
         if let Some(state) = shards.get(&shard) {
             return Ok(state.clone());
+        }
+        if self.erased.lock().contains(&shard) {
+            return Err(StorageError::Invalid(format!("shard {shard} has left this disk: use another node")));
         }
         let generation = self.generation(shard)?;
         // Later generations come with a snapshot, complete: the lack of one is damage.

@@ -29,7 +29,7 @@ use super::{
     },
 };
 use crate::{
-    cells::CellName,
+    cells::{CellName, moves::rules::is_served_by},
     types::{DIRECTORY, NodeId, Proposed, ShardId},
 };
 
@@ -90,7 +90,10 @@ impl Salvage {
             (DiskCell::read(data_dir)?.name, vec![apply_log(&*storage.0.state(DIRECTORY)?)?]);
         let catalogue = storage.shard(DIRECTORY)?.reader.catalogue()?;
         let data: Vec<ShardId> = match &catalogue {
-            Some(catalogue) => catalogue.shards_of(cell.as_str()).collect(),
+            Some(catalogue) => {
+                let served = catalogue.shards.iter().filter(|shard| is_served_by(shard, cell.as_str()));
+                served.map(|shard| shard.shard).collect()
+            }
             None if cell.is_main() => (1..=data_shards).collect(),
             None => {
                 return Err(StorageError::Invalid(format!(

@@ -8,8 +8,8 @@ use concordat_proto::{
     log::v1::Reason,
     ordering::v1::{
         AddShardsRequest, AssignGroup, BackupRequest, ErasePersonRequest, GetHeadRequest, GetStatusRequest,
-        GiveUpCellRequest, RemoveRequest, RevokeDeviceRequest, TransferLeaderRequest, command::Command,
-        outcome::Outcome,
+        GiveUpCellRequest, MoveShardRequest, RemoveRequest, RetireCellRequest, RevokeDeviceRequest,
+        TransferLeaderRequest, command::Command, outcome::Outcome,
     },
 };
 use ordering_service::{
@@ -419,5 +419,66 @@ async fn the_stored_backup_of_a_cell_restores_the_directory_and_the_cell() {
     restore(&mut cluster, config, source).await.unwrap();
     assert_eq!(head(&cluster, 5, id("in-eu")).await, Ok(1));
     assert_eq!(head(&cluster, 1, id("in-eu")).await.unwrap_err(), "WRONG_SHARD");
+    cluster.stop().await;
+}
+
+/// Returns when the move has ended, and node `old` has erased the shard.
+async fn move_shard(cluster: &Cluster, shard: u32, cell: &str, old: u64) {
+    let request = MoveShardRequest { shard, cell: cell.into(), may_leave_region: true };
+    until("the move starts", async || cluster.admin(1).await.move_shard(request.clone()).await.is_ok()).await;
+    let old = cluster.node(old).node();
+    until("the shard is erased", async || {
+        old.storage.is_erased(shard) && status(old).shards_to_erase.is_empty()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_that_has_moved_leaves_nothing_on_its_old_disk_and_is_not_opened_there_again() {
+    let mut cluster = two_cells().await;
+    assert!(matches!(cluster.submit(1, create("a-group-that-moves")).await, Outcome::Accepted(_)));
+    create_in_eu(&cluster, "in-eu").await;
+    let old_disk = cluster.path().join("node-1");
+    assert!(is_on_disk(&old_disk, b"a-group-that-moves"));
+
+    move_shard(&cluster, 1, "eu/1", 1).await;
+    assert_eq!(head(&cluster, 2, id("a-group-that-moves")).await, Ok(1));
+    assert!(!is_on_disk(&old_disk, b"a-group-that-moves"));
+
+    // It is one of the cluster's first shards, which every node of `main/1` opens when it starts.
+    cluster.stop_node(1).await;
+    let config = local_config(cluster.path(), 1).unwrap();
+    start(&mut cluster, config).await;
+    until("the node is ready", async || status(cluster.node(1).node()).not_ready.is_empty()).await;
+    assert_eq!(cluster.node(1).node().storage.shards(), [0]);
+    let back = MoveShardRequest { shard: 1, cell: "main/1".into(), may_leave_region: true };
+    let refused = cluster.admin(1).await.move_shard(back).await.unwrap_err();
+    assert!(refused.message().contains("has erased shard 1"), "{refused}");
+
+    let (mut admin, folder) = (cluster.admin(1).await, cluster.path().join("backup"));
+    let call = async { admin.backup(request(BackupRequest {})).await.map(tonic::Response::into_inner) };
+    assert_eq!(backup::save(call, &folder).await.unwrap().0.shards.len(), 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retired_cell_stays_out_until_empty_nodes_start_it_again() {
+    let mut cluster = two_cells().await;
+    create_in_eu(&cluster, "in-eu").await;
+    let retire = RetireCellRequest { cell: "eu/1".into(), lost_shards: vec![2] };
+    let refused = cluster.admin(1).await.retire_cell(retire.clone()).await.unwrap_err();
+    assert!(refused.message().contains("in service"), "{refused}");
+
+    move_shard(&cluster, 2, "main/1", 2).await;
+    cluster.admin(1).await.retire_cell(retire).await.unwrap();
+    assert_eq!(Vec::from_iter(cluster.node(1).node().nodes().into_keys()), [1]);
+    assert_eq!(head(&cluster, 1, id("in-eu")).await, Ok(1));
+    cluster.stop_node(2).await;
+
+    join(&mut cluster, 3, "eu/1").await;
+    until("a shard is added", async || {
+        add_shards(&cluster, "eu/1", 1).await.is_ok_and(|shards| shards == [3])
+    })
+    .await;
     cluster.stop().await;
 }

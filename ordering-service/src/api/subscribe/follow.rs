@@ -14,7 +14,7 @@ use crate::{
         find::{self, check_client_id, check_group_id},
         read,
     },
-    error::{ApiError, refused},
+    error::{ApiError, refused, wrong_shard},
     hub::Topic,
     limits,
     node::Node,
@@ -185,6 +185,9 @@ impl Follow {
         let Cursor::Group { shard, seq, chain, caught_up } = &mut self.place else {
             return Err(ApiError::Precondition("the group is not located yet".into()));
         };
+        if !shard.is_served() {
+            return Err(wrong_shard(shard.id()).into());
+        }
         // The head is read first: what is applied in between leaves another mark.
         let head = shard.reader().head(&self.key)?.ok_or_else(find::not_found)?;
         let mut responses = Vec::new();

@@ -8,13 +8,14 @@
 //! so a crash only makes it happen again.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
     sync::Arc,
     thread::{self, JoinHandle},
     time::Instant,
 };
 
+use openraft::impls::leader_id_adv::LeaderId;
 use parking_lot::{Condvar, Mutex};
 
 use super::{
@@ -71,6 +72,46 @@ impl Sweep for RecordPurgeOnly {
     }
 }
 
+/// A log that is purged up to this index belongs to a shard that has left the disk. Every segment repeats the mark, so it is never lost.
+pub(crate) const ERASED_INDEX: u64 = u64::MAX - 1;
+
+fn erased_mark() -> LogId {
+    LogId::new(LeaderId { term: 0, node_id: 0 }, ERASED_INDEX)
+}
+
+/// The state of an erased shard, which refers to no row.
+struct Erased;
+
+impl Referrer for Erased {
+    fn make_durable(&self, _: u64) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn kept_elsewhere(&self) -> Option<u64> {
+        Some(ERASED_INDEX)
+    }
+
+    fn unreferenced(&self, _: u64, _: usize) -> Result<Vec<u64>, StorageError> {
+        Ok(Vec::new())
+    }
+
+    fn applied(&self) -> u64 {
+        0
+    }
+
+    fn deleted(&self, _: RangeInclusive<u64>, _: u64, _: usize) -> Result<Vec<u64>, StorageError> {
+        Ok(Vec::new())
+    }
+
+    fn erase_elsewhere(&self, _: &[u64]) -> Result<bool, StorageError> {
+        Ok(true)
+    }
+
+    fn forgotten(&self, _: &[u64]) -> Result<(), StorageError> {
+        Ok(())
+    }
+}
+
 /// The thread that sweeps. Dropping it ends the thread after the step it is in.
 pub(crate) struct Sweeper {
     shared: Arc<Shared>,
@@ -93,6 +134,8 @@ struct State {
     removed: BTreeMap<ShardId, u64>,
     /// Until when no deleted rows of a shard are erased, after a long round.
     resting: BTreeMap<ShardId, Instant>,
+    /// Shards of which every row is to be erased.
+    erased: BTreeSet<ShardId>,
     busy: bool,
     closing: bool,
 }
@@ -113,6 +156,17 @@ impl Sweeper {
         self.shared.state.lock().referrers.insert(shard, referrer);
     }
 
+    /// Marks a shard's log as erased, durably, and then removes all its rows from the disk.
+    pub(crate) fn erase_all(&self, shard: ShardId) {
+        {
+            let mut state = self.shared.state.lock();
+            state.erased.insert(shard);
+            state.referrers.insert(shard, Arc::new(Erased));
+            state.purged.insert(shard, erased_mark());
+        }
+        self.shared.work.notify_all();
+    }
+
     /// Waits until nothing is left to sweep.
     pub(crate) fn wait_idle(&self) {
         let mut state = self.shared.state.lock();
@@ -125,6 +179,10 @@ impl Sweeper {
 impl Sweep for Sweeper {
     fn purged(&self, shard: ShardId, upto: LogId) {
         let mut state = self.shared.state.lock();
+        // A purge that comes late must not overwrite the mark.
+        if state.erased.contains(&shard) {
+            return;
+        }
         let newest = state.purged.entry(shard).or_insert(upto);
         if newest.index < upto.index {
             *newest = upto;

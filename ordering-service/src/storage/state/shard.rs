@@ -245,7 +245,8 @@ impl ShardState {
 impl Drop for ShardState {
     /// The database flushes what it has when it is closed, so that an orderly stop needs no replay.
     fn drop(&mut self) {
-        if let Err(error) = self.rows().and_then(|rows| rows.write_out()) {
+        let is_erased = self.database.family(&self.current().state_family).is_none();
+        if !is_erased && let Err(error) = self.rows().and_then(|rows| rows.write_out()) {
             tracing::warn!(shard = self.shard, %error, "the newest entries will be applied again at the next start");
         }
     }

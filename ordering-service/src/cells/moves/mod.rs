@@ -1,0 +1,189 @@
+//! Moves a shard to another cell. An operator writes the move to the catalogue, and whichever node leads the shard carries it out.
+
+mod next;
+pub(crate) mod rules;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use concordat_proto::{
+    ordering::v1::{CellShard, MoveShardRequest, MoveStage},
+    raft::v1::administer_request::Change,
+};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use self::next::{Step, Target, View, next};
+use super::{
+    catch_up, cell_of,
+    change::{nodes_of, parse_cell, responding, update},
+    observe,
+};
+use crate::{
+    cluster::change::{carry_out, write},
+    consensus::linearize,
+    error::ApiError,
+    limits,
+    node::Node,
+    raft::{
+        shard::{MemberChange, Shard, SharedShard},
+        wire::node_out,
+    },
+    types::{NodeId, NodeInfo},
+};
+
+/// Starts a move, or turns one back. Returns a version of the catalogue that has it.
+pub(crate) async fn start(node: &Node, mut request: MoveShardRequest) -> Result<u64, ApiError> {
+    request.cell = parse_cell(&request.cell)?.to_string();
+    let (shard, cell) = (request.shard, request.cell.as_str());
+    update(node, |catalogue| {
+        let (before, nodes) = (catalogue.shard(shard).cloned(), nodes_of(node, cell));
+        let disks: Vec<_> = nodes.iter().map(|(id, info, _)| (*id, disk_of(info))).collect();
+        rules::start(catalogue, &request, &disks)?;
+        if before.is_none_or(|before| before.transfer.is_some() || before.cell == cell) {
+            return Ok(());
+        }
+        // A move that cannot proceed would block other moves, and turning it back bars the new cell's disks from the shard.
+        let responding = responding(node);
+        match nodes.iter().find(|(id, ..)| !responding.contains(id)) {
+            Some((id, ..)) => {
+                Err(format!("node {id} of cell {cell} does not respond: start or remove it first"))
+            }
+            None if nodes.is_empty() => Err(format!("cell {cell} has no nodes: start them first")),
+            None if !observe(node, shard).has_quorum => {
+                Err(format!("shard {shard} has no quorum: start the nodes of its cell first"))
+            }
+            None => Ok(()),
+        }
+    })
+    .await?;
+    Ok(node.catalogue().map_or(0, |catalogue| catalogue.version))
+}
+
+/// Carries out the move of a shard whenever this node leads it, until `stop`.
+pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
+    let mut catalogues = node.cells.catalogue.subscribe();
+    let work = async {
+        loop {
+            let moving = moving(&node).map(|listed| listed.shard);
+            let shard = moving.and_then(|id| node.shard(id).ok()).filter(|shard| leads(&node, shard));
+            let waits_for = match shard {
+                Some(shard) => take_step(&node, shard).await.unwrap_or_else(|error| Some(error.to_string())),
+                None => None,
+            };
+            let is_idle = shard.is_none() || waits_for.is_some();
+            *node.cells.move_waits_for.lock() = waits_for.unwrap_or_default();
+            match moving {
+                // `node` holds the sender.
+                None => _ = catalogues.changed().await,
+                Some(_) if is_idle => sleep(limits::MOVE_RETRY).await,
+                Some(_) => sleep(limits::QUORUM_SAMPLE_INTERVAL).await,
+            }
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+fn moving(node: &Node) -> Option<CellShard> {
+    node.catalogue()?.shards.iter().find(|shard| shard.transfer.is_some()).cloned()
+}
+
+fn leads(node: &Node, shard: &Shard) -> bool {
+    node.cells.is_in_service() && shard.view().leader == Some(node.identity.node_id)
+}
+
+fn disk_of(info: &NodeInfo) -> Bytes {
+    Bytes::copy_from_slice(&info.disk_id)
+}
+
+/// Returns what the move waits for, if it does.
+async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, ApiError> {
+    // In this order, the directory is known to list every node of the membership that is still in the cluster.
+    let membership = shard.membership();
+    catch_up(node).await?;
+    linearize(node, shard).await?;
+    let Some(listed) = moving(node).filter(|listed| listed.shard == shard.id()) else { return Ok(None) };
+    let stage = listed.moving().map_or(MoveStage::Unspecified, |(stage, _)| stage);
+    let targets = targets(node, shard, rules::destination_of(&listed)).await;
+    let is_committed = *shard.reader().membership().membership() == membership;
+    if !leads(node, shard) || !is_committed || shard.membership() != membership {
+        return Ok(None);
+    }
+    let step = next(&View {
+        me: node.identity.node_id,
+        stage,
+        membership: &membership,
+        targets: &targets,
+        owners: &nodes_of(node, &listed.cell).into_iter().map(|(id, ..)| id).collect(),
+        responding: &responding(node),
+    });
+    if !matches!(step, Step::Wait(_)) {
+        tracing::info!(shard = shard.id(), ?stage, ?step, "moving a shard");
+    }
+    let deadline = Instant::now() + limits::ADMIN_TIMEOUT;
+    match step {
+        Step::Wait(reason) => return Ok(Some(reason)),
+        Step::Advance => return advance(node, &listed).await.map(|()| None),
+        Step::AddLearner(id, info) => {
+            write(shard, MemberChange::AddNodes(BTreeMap::from([(id, info)])), deadline).await
+        }
+        Step::RemoveLearners(ids) => write(shard, MemberChange::RemoveNodes(ids), deadline).await,
+        Step::SetVoters(ids) => write(shard, MemberChange::ReplaceAllVoters(ids), deadline).await,
+        Step::UpdateAddresses(id, info) => {
+            carry_out(node, shard, Change::UpdateAddresses(node_out(id, &info)), deadline).await
+        }
+        Step::HandOver(to) => carry_out(node, shard, Change::HandOver(to), deadline).await,
+    }?;
+    Ok(None)
+}
+
+async fn advance(node: &Node, seen: &CellShard) -> Result<(), ApiError> {
+    update(node, |catalogue| {
+        let nodes = node.nodes().into_values();
+        let disks: Vec<_> = nodes.filter_map(|info| Some((disk_of(&info), cell_of(node, &info)?))).collect();
+        rules::advance(catalogue, seen, &disks);
+        Ok(())
+    })
+    .await
+}
+
+/// The nodes of `cell`. One has caught up if it gets the log as it is now within a short time: a number of entries would say nothing about
+/// how long commits would wait for it.
+async fn targets(node: &Node, shard: &Shard, cell: &str) -> Vec<Target> {
+    let (nodes, last) = (nodes_of(node, cell), shard.progress().last.unwrap_or(0));
+    let stored = |id: NodeId| match id == node.identity.node_id {
+        true => Some(last),
+        false => Some((*shard.metrics().replication?.get(&id)?)?.index),
+    };
+    let (responding, deadline) = (responding(node), Instant::now() + limits::MOVE_CATCH_UP);
+    let is_awaited =
+        |id: NodeId| responding.contains(&id) && shard.node(id).is_some() && stored(id) < Some(last);
+    while nodes.iter().any(|(id, ..)| is_awaited(*id)) && Instant::now() < deadline {
+        sleep(limits::QUORUM_SAMPLE_INTERVAL).await;
+    }
+    let full: BTreeSet<NodeId> = node.reach.full_disks(node.timing.alive_within());
+    let target = |(id, info, votes)| {
+        let obstacle = match stored(id) {
+            _ if !responding.contains(&id) => Some("does not respond".to_owned()),
+            _ if full.contains(&id) => Some("has a full disk".to_owned()),
+            Some(index) if index >= last => None,
+            Some(index) => Some(format!("lacks {} of {last} entries", last - index)),
+            None => Some("is receiving its first copy".to_owned()),
+        };
+        Target { id, info, votes, obstacle, may_lead: !node.reach.should_not_lead(id) }
+    };
+    nodes.into_iter().map(target).collect()
+}
+
+/// Whether a node may be added to a shard, or promoted in it, on request. A request that was made for the shard's former cell may come late.
+pub(crate) async fn may_join(node: &Node, shard: &Shard, member: &NodeInfo) -> Result<bool, ApiError> {
+    let listed = || node.catalogue()?.shard(shard.id()).cloned();
+    if !listed().is_some_and(|listed| rules::has_been_elsewhere(&listed)) {
+        return Ok(true);
+    }
+    catch_up(node).await?;
+    Ok(listed().map(|listed| listed.cell) == cell_of(node, member))
+}
