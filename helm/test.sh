@@ -5,7 +5,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 all=no
 [[ ${1:-} == --all || -n ${CI:-} ]] && all=yes
-PATH=$(../scripts/chart-tools.sh --print):$PATH
+tools=$(../scripts/chart-tools.sh --print)
+PATH=$tools:$PATH
 kubernetes=1.34
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -33,30 +34,46 @@ if has python "whether defaults.json says what values.yaml says"; then
   ok
 fi
 
-if has helm "lint, templates, refusals"; then
+# Lints and renders every set of values into the folder $1 with the `helm` in PATH, and tries the values that must be refused.
+render_all() {
+  local into=$1 with values flags when set named
+  with="Helm $(helm version --short)"
+  mkdir -p "$into"
   for values in tests/good/*.yaml concordat/values-*.yaml; do
-    helm lint --quiet --strict --kube-version "$kubernetes" concordat -f "$values" >"$work/lint" || fail "lint with $values: $(<"$work/lint")"
+    helm lint --quiet --strict --kube-version "$kubernetes" concordat -f "$values" >"$work/lint" || fail "$with: lint with $values: $(<"$work/lint")"
     for when in install upgrade; do
       flags=(-f "$values")
       [[ $when == upgrade ]] && flags+=(--is-upgrade)
-      template "${flags[@]}" >"$work/$(basename "$values" .yaml).$when.yaml" || fail "$values does not render ($when)"
+      template "${flags[@]}" >"$into/$(basename "$values" .yaml).$when.yaml" || fail "$with: $values does not render ($when)"
     done
     ok
   done
   # `helm upgrade --reuse-values`: the values of a release that is older than most of them.
-  cp -r concordat "$work/old"
   if has python "upgrades with values of an older chart"; then
-    python tests/older.py concordat/values.yaml >"$work/old/values.yaml"
-    helm template concordat "$work/old" --namespace prod --kube-version "$kubernetes" -f tests/good/default.yaml --is-upgrade >"$work/reused"
-    diff "$work/default.upgrade.yaml" "$work/reused" >"$work/out" || fail "with the values of an older chart: $(<"$work/out")"
+    cp -r concordat "$into/old"
+    python tests/older.py concordat/values.yaml >"$into/old/values.yaml"
+    helm template concordat "$into/old" --namespace prod --kube-version "$kubernetes" -f tests/good/default.yaml --is-upgrade >"$work/reused"
+    diff "$into/default.upgrade.yaml" "$work/reused" >"$work/out" || fail "$with: with the values of an older chart: $(<"$work/out")"
     ok
   fi
   while IFS=$'\t' read -r set named; do
     [[ $set == \#* || -z $set ]] && continue
-    if template -f tests/good/default.yaml --set "$set" >"$work/out" 2>&1; then fail "--set $set is not refused"; fi
-    grep -q "$named" "$work/out" || fail "the refusal of --set $set does not name $named: $(<"$work/out")"
+    if template -f tests/good/default.yaml --set "$set" >"$work/out" 2>&1; then fail "$with: --set $set is not refused"; fi
+    grep -q "$named" "$work/out" || fail "$with: the refusal of --set $set does not name $named: $(<"$work/out")"
     ok
   done <tests/bad/cases.txt
+}
+
+if has helm "lint, templates, refusals"; then
+  render_all "$work"
+  if has "$tools/helm4/helm" "the same with Helm 4"; then
+    PATH=$tools/helm4:$PATH render_all "$work/helm4"
+    # Equal objects need to be checked only once.
+    for objects in "$work"/*.yaml; do
+      diff <(grep "[^ ]" "$objects") <(grep "[^ ]" "$work/helm4/${objects##*/}") >"$work/out" || fail "Helm 4 renders another ${objects##*/}: $(<"$work/out")"
+    done
+    ok
+  fi
   if has kubernetes-validate "objects against the schemas of Kubernetes $kubernetes"; then
     for objects in "$work"/*.install.yaml "$work"/*.upgrade.yaml; do
       # Validation is slow, and most upgrades render what the installation does.

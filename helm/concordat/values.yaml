@@ -64,6 +64,8 @@ nodes:
     folder: ""
     # For any cell but main/1: the id of the running cluster, which the restored cell joins.
     clusterId: ""
+    # With clusterId: let the cell return although its backup knows revocations or erasures that the cluster lacks. You must repeat them.
+    ignoreDirectory: false
     # For main/1: other folders of the claim, with backups of the other cells. The newest copy of the directory is restored.
     directoryFrom: []
   # Create a new cluster from the PersistentVolumeClaim of one stopped node, after a majority is permanently lost. Set replicas to 1 during
@@ -87,7 +89,7 @@ nodes:
   perPodService:
     enabled: false
     type: LoadBalancer
-    # external-dns.alpha.kubernetes.io/hostname is added if advertiseDomain or extraDomains is set.
+    # The hostname annotations of external-dns are added if advertiseDomain or extraDomains is set.
     annotations: {}
   # Expose the nodes' API to gateways with awayDays. TLS is passed through, because nodes verify the gateways' certificates. The Raft port
   # is not exposed. Requires networkPolicy.remoteGateways.
@@ -134,6 +136,7 @@ nodes:
   priorityClassName: ""
   podAnnotations: {}
   podLabels: {}
+  # A variable that the chart also sets replaces the chart's.
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
@@ -183,7 +186,8 @@ gateways:
   route:
     enabled: false
     # GRPCRoute (gRPC) and HTTPRoute (gRPC-Web, for browsers) terminate TLS, so clients must use tokens. TLSRoute passes TLS through, and
-    # supports both protocols and client certificates.
+    # supports both protocols and client certificates. A GRPCRoute cannot disable its controller's timeout, which would cut every stream:
+    # see docs/operate/install.md#ingress.
     kind: GRPCRoute
     # Change this if your Gateway API provides the kind under a different version.
     apiVersion: gateway.networking.k8s.io/v1
@@ -233,6 +237,7 @@ gateways:
   priorityClassName: ""
   podAnnotations: {}
   podLabels: {}
+  # A variable that the chart also sets replaces the chart's.
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []

@@ -2,6 +2,7 @@
 
 import json
 import pathlib
+import re
 import sys
 import tomllib
 
@@ -57,6 +58,25 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
                 check(mount["name"] in volumes, who + f" mounts {mount['name']}, which it does not have")
             check(container["resources"]["limits"].get("memory"), who + " has no bound on its memory")
 
+    # Server-side apply, which Helm 4 uses, refuses a variable that occurs twice. The values' one wins, and what it refers to comes before it.
+    for owner, _, spec in pods(objects):
+        who = at + owner["metadata"]["name"]
+        for container in spec["containers"] + spec.get("initContainers", []):
+            environment = {}
+            for variable in container.get("env", []):
+                check(variable["name"] not in environment, who + f" has {variable['name']} twice")
+                for used in re.findall(r"\$\((\w+)\)", variable.get("value", "")):
+                    check(used in environment, who + f": {variable['name']} refers to {used}, which is not set before it")
+                environment[variable["name"]] = variable.get("value")
+            if name == "all-on" and owner["kind"] == "StatefulSet":
+                expected = "debug" if container["name"] == "node" else "info,openraft=error,h2=off"
+                check(environment["CONCORDAT_LOG"] == expected, who + f" logs {environment['CONCORDAT_LOG']}")
+
+    # external-dns reads one annotation before 0.22, and another since.
+    for o in named(objects, "Service", ""):
+        old, new = (o["metadata"].get("annotations", {}).get(f"external-dns{infix}.kubernetes.io/hostname") for infix in (".alpha", ""))
+        check(old == new, at + f"{o['metadata']['name']} has the DNS name {old} or {new}, depending on the version of external-dns")
+
     # Every service, budget and policy means pods that exist.
     labels = [l for _, l, _ in pods(objects)]
     for o in objects:
@@ -110,7 +130,7 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
 
     # A restore gets the cluster to join, or the other cells' copies of the directory.
     restores = {
-        "restored-cell": ["/backups/monday", "--cluster-id", "0123456789abcdef0123456789abcdef"],
+        "restored-cell": ["/backups/monday", "--cluster-id", "0123456789abcdef0123456789abcdef", "--ignore-directory"],
         "restored-main": ["/backups/monday", "--directory-from", "/backups/eu", "--directory-from", "/backups/us west"],
     }
     if name in restores:

@@ -197,6 +197,38 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 {{- end -}}
 
+{{/* The variables of the StatefulSet .set, from the YAML list .env. Server-side apply, which Helm 4 uses, refuses a name that occurs twice, so
+     only the last one is kept. It keeps its place, because it may refer to those before it; POD_NAME stays first, for the same reason.
+     A name that the running set has twice stays so, because a client-side patch that removes one of the two removes both. */}}
+{{- define "concordat.env" -}}
+{{- $seen := dict }}
+{{- $twice := dict }}
+{{- range lookup "apps/v1" "StatefulSet" .namespace .set | dig "spec" "template" "spec" "containers" list }}
+{{- range .env }}{{ $_ := set (ternary $twice $seen (hasKey $seen .name)) .name true }}{{ end }}
+{{- end }}
+{{- $kept := list }}
+{{- range $variable := fromYamlArray .env }}
+{{- $others := list }}
+{{- range $earlier := $kept }}
+{{- if or (ne $earlier.name $variable.name) (hasKey $twice $variable.name) }}{{ $others = append $others $earlier }}
+{{- else if and $earlier.value $variable.value }}{{ $_ := set $variable "value" (replace (printf "$(%s)" $variable.name) $earlier.value $variable.value) }}
+{{- end }}
+{{- end }}
+{{- $kept = ternary (prepend $others $variable) (append $others $variable) (and (eq $variable.name "POD_NAME") (not (hasKey $twice "POD_NAME"))) }}
+{{- end }}
+{{- toYaml $kept }}
+{{- end -}}
+
+{{/* The .annotations of a service, with .hostname for external-dns unless they name one. Versions before 0.22 read only the first key, and
+     later ones only the second. */}}
+{{- define "concordat.dnsAnnotations" -}}
+{{- $all := deepCopy .annotations }}
+{{- $old := "external-dns.alpha.kubernetes.io/hostname" }}
+{{- $new := "external-dns.kubernetes.io/hostname" }}
+{{- with coalesce (get $all $new) (get $all $old) .hostname }}{{ $all = merge $all (dict $old . $new .) }}{{ end }}
+{{- toYaml $all }}
+{{- end -}}
+
 {{/* Seconds that a stopping node waits at most while the quorum depends on it. */}}
 {{- define "concordat.stopHold" -}}
 {{- ternary (int .Values.nodes.stopHoldSeconds) 0 .Values.nodes.shrink.enabled -}}

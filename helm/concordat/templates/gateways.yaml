@@ -2,9 +2,6 @@
 {{- if not (or .Values.nodes.enabled .Values.gateways.enabled) }}{{ fail "neither nodes.enabled nor gateways.enabled is set: there is nothing to install" }}{{ end }}
 {{- if .Values.gateways.enabled }}
 {{- $name := printf "%s-gateway" (include "concordat.fullname" .) }}
-{{- $ordering := .Values.gateways.ordering }}
-{{- if .Values.nodes.enabled }}{{ $ordering = concat (splitList "," (include "concordat.nodeAddresses" (dict "root" . "port" 7100 "count" 3))) $ordering }}{{ end }}
-{{- if not $ordering }}{{ fail "without nodes.enabled, gateways.ordering has to say where the nodes are" }}{{ end }}
 {{- if and .Values.gateways.awayDays .Values.gateways.autoscaling.enabled }}
 {{- fail "gateways.awayDays excludes gateways.autoscaling: a gateway that is scaled away takes its backlog along, and a new one cannot start without the line" }}
 {{- end }}
@@ -107,29 +104,7 @@ spec:
           image: {{ include "concordat.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [mls-gateway, serve, --config, /etc/concordat/settings.toml]
-          env:
-            # A few are enough, the others are learnt from them; and scaling the nodes restarts no gateway.
-            - name: CONCORDAT_ORDERING
-              value: {{ join "," $ordering | quote }}
-            # Gateways that reach one another without a quorum agree on one branch of a DeMLS group.
-            - { name: CONCORDAT_RELAY_LISTEN, value: "[::]:7402" }
-            - name: CONCORDAT_RELAY
-              value: {{ join "," (concat (splitList "," (include "concordat.relayAddresses" .)) .Values.gateways.relay) | quote }}
-            - { name: CONCORDAT_SITE, value: {{ .Values.site | quote }} }
-            - { name: CONCORDAT_PROFILE, value: {{ default "lan" .Values.nodes.settings.timing | quote }} }
-            - { name: CONCORDAT_LOG, value: {{ .Values.log | quote }} }
-            {{- with include "concordat.tracingEnv" . }}{{ nindent 12 . }}{{ end }}
-            {{- include "concordat.tlsEnv" . | nindent 12 }}
-            {{- if $hasTokenKeys }}
-            - { name: CONCORDAT_TOKEN_KEYS, value: /token-keys/keys }
-            {{- end }}
-            {{- if $hasSiteKeys }}
-            - { name: CONCORDAT_SITE_TOKEN_KEYS, value: /site-token-keys/keys }
-            {{- end }}
-            {{- if $hasOidcCa }}
-            - { name: CONCORDAT_OIDC_CA, value: /oidc-ca/ca.crt }
-            {{- end }}
-            {{- with .Values.gateways.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          env: {{- include "concordat.env" (dict "namespace" .Release.Namespace "set" $name "env" (include "concordat.gatewayEnv" .)) | nindent 12 }}
           ports:
             - { name: api, containerPort: 7400 }
             - { name: admin, containerPort: 7401 }
@@ -221,11 +196,8 @@ kind: Service
 metadata:
   name: {{ $name }}-{{ $ordinal }}
   labels: {{- include "concordat.labels" $ | nindent 4 }}
-  annotations:
-    {{- with $.Values.gateways.advertiseDomain }}
-    external-dns.alpha.kubernetes.io/hostname: {{ $name }}-{{ $ordinal }}.{{ . }}
-    {{- end }}
-    {{- with $.Values.gateways.perPodService.annotations }}{{ toYaml . | nindent 4 }}{{ end }}
+  {{- $hostname := and $.Values.gateways.advertiseDomain (printf "%s-%d.%s" $name $ordinal $.Values.gateways.advertiseDomain) }}
+  annotations: {{- include "concordat.dnsAnnotations" (dict "hostname" $hostname "annotations" $.Values.gateways.perPodService.annotations) | nindent 4 }}
 spec:
   type: {{ $.Values.gateways.perPodService.type }}
   {{- if ne $.Values.gateways.perPodService.type "ClusterIP" }}
@@ -301,4 +273,32 @@ spec:
       policies:
         - { type: Pods, value: 1, periodSeconds: 300 }
 {{- end }}
+{{- end }}
+
+{{- define "concordat.gatewayEnv" -}}
+{{- $ordering := .Values.gateways.ordering }}
+{{- if .Values.nodes.enabled }}{{ $ordering = concat (splitList "," (include "concordat.nodeAddresses" (dict "root" . "port" 7100 "count" 3))) $ordering }}{{ end }}
+{{- if not $ordering }}{{ fail "without nodes.enabled, gateways.ordering has to say where the nodes are" }}{{ end }}
+# A few are enough, the others are learnt from them; and scaling the nodes restarts no gateway.
+- name: CONCORDAT_ORDERING
+  value: {{ join "," $ordering | quote }}
+# Gateways that reach one another without a quorum agree on one branch of a DeMLS group.
+- { name: CONCORDAT_RELAY_LISTEN, value: "[::]:7402" }
+- name: CONCORDAT_RELAY
+  value: {{ join "," (concat (splitList "," (include "concordat.relayAddresses" .)) .Values.gateways.relay) | quote }}
+- { name: CONCORDAT_SITE, value: {{ .Values.site | quote }} }
+- { name: CONCORDAT_PROFILE, value: {{ default "lan" .Values.nodes.settings.timing | quote }} }
+- { name: CONCORDAT_LOG, value: {{ .Values.log | quote }} }
+{{- with include "concordat.tracingEnv" . }}{{ nindent 0 . }}{{ end }}
+{{- include "concordat.tlsEnv" . | nindent 0 }}
+{{- if or .Values.gateways.tokenKeys.configMap .Values.gateways.tokenKeys.secret }}
+- { name: CONCORDAT_TOKEN_KEYS, value: /token-keys/keys }
+{{- end }}
+{{- if or .Values.gateways.siteTokenKeys.configMap .Values.gateways.siteTokenKeys.secret }}
+- { name: CONCORDAT_SITE_TOKEN_KEYS, value: /site-token-keys/keys }
+{{- end }}
+{{- if or .Values.gateways.oidcCa.configMap .Values.gateways.oidcCa.secret }}
+- { name: CONCORDAT_OIDC_CA, value: /oidc-ca/ca.crt }
+{{- end }}
+{{- with .Values.gateways.extraEnv }}{{ toYaml . | nindent 0 }}{{ end }}
 {{- end }}

@@ -19,7 +19,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "concordat.labels" $ | nindent 4 }}
   {{- if $expose.service.enabled }}
-  annotations: {{- merge (deepCopy $expose.service.annotations) (dict "external-dns.alpha.kubernetes.io/hostname" $hostname) | toYaml | nindent 4 }}
+  annotations: {{- include "concordat.dnsAnnotations" (dict "hostname" $hostname "annotations" $expose.service.annotations) | nindent 4 }}
   {{- end }}
 spec:
   type: {{ $type }}

@@ -40,13 +40,9 @@ kind: Service
 metadata:
   name: {{ $full }}-node-{{ $ordinal }}
   labels: {{- include "concordat.labels" $ | nindent 4 }}
-  annotations:
-    {{- $names := list }}
-    {{- range include "concordat.outsideDomains" $ | fromJsonArray }}{{ $names = append $names (printf "%s-node-%d.%s" $full $ordinal .) }}{{ end }}
-    {{- with $names }}
-    external-dns.alpha.kubernetes.io/hostname: {{ join "," . }}
-    {{- end }}
-    {{- with $.Values.nodes.perPodService.annotations }}{{ toYaml . | nindent 4 }}{{ end }}
+  {{- $names := list }}
+  {{- range include "concordat.outsideDomains" $ | fromJsonArray }}{{ $names = append $names (printf "%s-node-%d.%s" $full $ordinal .) }}{{ end }}
+  annotations: {{- include "concordat.dnsAnnotations" (dict "hostname" (join "," $names) "annotations" $.Values.nodes.perPodService.annotations) | nindent 4 }}
 spec:
   type: {{ $.Values.nodes.perPodService.type }}
   {{- if ne $.Values.nodes.perPodService.type "ClusterIP" }}

@@ -15,6 +15,7 @@
 {{- if .Values.nodes.updateAddresses }}{{ $_ := set $optional "update_addresses" true }}{{ end }}
 {{- $fillWith := list }}
 {{- with .Values.nodes.restore.clusterId }}{{ $fillWith = list "--cluster-id" . }}{{ end }}
+{{- if .Values.nodes.restore.ignoreDirectory }}{{ $fillWith = append $fillWith "--ignore-directory" }}{{ end }}
 {{- range .Values.nodes.restore.directoryFrom }}{{ $fillWith = concat $fillWith (list "--directory-from" (printf "/backups/%s" .)) }}{{ end }}
 apiVersion: v1
 kind: ConfigMap
@@ -125,21 +126,7 @@ spec:
           image: {{ include "concordat.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [ordering-service, serve, --config, /etc/concordat/settings.toml]
-          env:
-            {{- include "concordat.advertise" . | nindent 12 }}
-            # Any ready node of this release, and those of other sites. Asked after every start: whoever is a voter already stays one.
-            - name: CONCORDAT_JOIN
-              value: {{ join "," (concat (list (printf "%s-ordering.%s.svc.%s:7200" (include "concordat.fullname" .) .Release.Namespace .Values.clusterDomain)) .Values.nodes.join) | quote }}
-            {{- if .Values.nodes.shrink.enabled }}
-            - { name: CONCORDAT_STATEFUL_SET, value: {{ $name }} }
-            {{- end }}
-            {{- if $hold }}
-            - { name: CONCORDAT_STOP_HOLD_SECONDS, value: {{ quote $hold }} }
-            {{- end }}
-            - { name: CONCORDAT_LOG, value: {{ .Values.log | quote }} }
-            {{- with include "concordat.tracingEnv" . }}{{ nindent 12 . }}{{ end }}
-            {{- include "concordat.tlsEnv" . | nindent 12 }}
-            {{- with .Values.nodes.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          env: {{- include "concordat.env" (dict "namespace" .Release.Namespace "set" $name "env" (include "concordat.nodeEnv" .)) | nindent 12 }}
           ports:
             - { name: api, containerPort: 7100 }
             - { name: peers, containerPort: 7200 }
@@ -217,4 +204,21 @@ spec:
       {{- include "concordat.selector" . | nindent 6 }}
       app.kubernetes.io/component: node
 {{- end }}
+{{- end }}
+
+{{- define "concordat.nodeEnv" -}}
+{{- include "concordat.advertise" . | nindent 0 }}
+# Any ready node of this release, and those of other sites. Asked after every start: whoever is a voter already stays one.
+- name: CONCORDAT_JOIN
+  value: {{ join "," (concat (list (printf "%s-ordering.%s.svc.%s:7200" (include "concordat.fullname" .) .Release.Namespace .Values.clusterDomain)) .Values.nodes.join) | quote }}
+{{- if .Values.nodes.shrink.enabled }}
+- { name: CONCORDAT_STATEFUL_SET, value: {{ include "concordat.fullname" . }}-node }
+{{- end }}
+{{- with include "concordat.stopHold" . | int }}
+- { name: CONCORDAT_STOP_HOLD_SECONDS, value: {{ quote . }} }
+{{- end }}
+- { name: CONCORDAT_LOG, value: {{ .Values.log | quote }} }
+{{- with include "concordat.tracingEnv" . }}{{ nindent 0 . }}{{ end }}
+{{- include "concordat.tlsEnv" . | nindent 0 }}
+{{- with .Values.nodes.extraEnv }}{{ toYaml . | nindent 0 }}{{ end }}
 {{- end }}

@@ -12,11 +12,19 @@ nodes:
   nodeSelector: { disk: nvme }
   podAnnotations: { example.com/a: b }
   join: []
-  extraEnv: [{ name: TZ, value: UTC }]
+  extraEnv:
+    - { name: TZ, value: UTC }
+    - { name: CONCORDAT_LOG, value: debug }
+    - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+    - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+    - { name: CONCORDAT_ADVERTISE, value: "$(POD_IP):7100" }
 gateways:
   quotas: { client_entries: 500, group_subscriptions: 10000 }
   mesh: { peers: ["mesh.example:7403"], streamBytes: 16777216, totalBytes: 1073741824 }
-  extraEnv: [{ name: CONCORDAT_TOKEN_KEYS, value: /keys/tokens.json }, { name: CONCORDAT_TOKEN_AUDIENCE, value: harbour }]
+  extraEnv:
+    - { name: CONCORDAT_TOKEN_KEYS, value: /keys/tokens.json }
+    - { name: CONCORDAT_TOKEN_AUDIENCE, value: harbour }
+    - { name: CONCORDAT_LOG, value: "$(CONCORDAT_LOG),h2=off" }
   extraVolumes: [{ name: keys, secret: { secretName: token-keys } }]
   extraVolumeMounts: [{ name: keys, mountPath: /keys, readOnly: true }]
   relay: ["concordat-gateway-0.b.example:7402"]
