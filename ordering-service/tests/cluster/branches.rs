@@ -85,17 +85,22 @@ fn gateway_id(gateway: GatewayId) -> Bytes {
 
 /// A DeMLS group with three members, known to both gateways. Gives its first state.
 async fn forked(cluster: &Cluster) -> StateId {
+    create_with_gateways(cluster, SHARD).await;
+    head(cluster).await.0
+}
+
+/// The gateways' ids consist of the bytes 1 and 2.
+pub(crate) async fn create_with_gateways(cluster: &Cluster, shard: u32) {
     let group_info = Bytes::from_static(b"group info");
     let create = Create { kind: GroupKind::Demls, policy: Policy::default(), group_info };
     let facts = CommitFacts { adds: vec![leaf(1), leaf(2), leaf(3)], ..CommitFacts::default() };
-    let created = cluster.submit(SHARD, submission(None, 0, Content::Create(create), facts)).await;
+    let created = cluster.submit(shard, submission(None, 0, Content::Create(create), facts)).await;
     assert!(matches!(created, Outcome::Accepted(_)), "{created:?}");
     for gateway in [A, B] {
         let register = Command::Register { gateway, position: 1, departures: 0 };
-        let noted = cluster.submit(SHARD, encoded(register)).await;
+        let noted = cluster.submit(shard, encoded(register)).await;
         assert!(matches!(noted, Outcome::GatewayNoted(_)), "{noted:?}");
     }
-    head(cluster).await.0
 }
 
 async fn head(cluster: &Cluster) -> (StateId, u64, u64) {

@@ -1,6 +1,9 @@
 //! Cells: who stores a shard, who judges a group id, and what a cell's backup brings back.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -26,6 +29,8 @@ use tonic::{Request, Status};
 
 use crate::{
     backup::program,
+    branches::create_with_gateways,
+    full_disks::Disk,
     support::{Cluster, create, encode, id, is_on_disk, until},
 };
 
@@ -266,6 +271,41 @@ async fn commands_keep_to_their_cell_whichever_node_serves_them() {
     let failed = operate(&cluster, &[1, 2], &["backup", "--into", into.to_str().unwrap()]).await.unwrap_err();
     assert!(failed.contains("this is a backup of cell main/1"), "{failed}");
     assert_eq!(std::fs::read_dir(into).unwrap().count(), 0);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cell_without_a_quorum_holds_up_no_eviction_in_another() {
+    let mut cluster = two_cells().await;
+    join(&mut cluster, 3, "eu/1").await;
+    until("node 3 votes", async || voters(&cluster, 2)[1] == [2, 3]).await;
+    create_with_gateways(&cluster, 1).await;
+    cluster.stop_node(3).await;
+
+    let (evicted, other) = ("01".repeat(16), "02".repeat(16));
+    let failed = operate(&cluster, &[2], &["evict", &evicted, "--yes"]).await.unwrap_err();
+    assert!(failed.contains("evicted from 1 groups") && failed.contains("cell eu/1"), "{failed}");
+    let listed = operate(&cluster, &[1], &["gateways"]).await.unwrap();
+    assert!(listed.contains(&other) && !listed.contains(&evicted), "{listed}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_move_starts_towards_a_full_cell() {
+    let mut cluster = Cluster::start(1).await;
+    let (config, free_space) = (joining(&cluster, 2, "eu/1").await, Arc::new(Disk(500.into())));
+    let seams = Seams { free_space: Some(free_space), ..Seams::system() };
+    cluster.nodes.push(Some(start_node(cluster.path(), config, seams).await.unwrap()));
+    until("the node has joined", async || cluster.node(2).node().catalogue().is_some()).await;
+
+    let request = MoveShardRequest { shard: 1, cell: "eu/1".into(), may_leave_region: true };
+    for server in [1, 2] {
+        until("the full disk is named", async || {
+            let refused = cluster.admin(server).await.move_shard(request.clone()).await.unwrap_err();
+            refused.message().contains("node 2 of cell eu/1 has a full disk")
+        })
+        .await;
+    }
     cluster.stop().await;
 }
 

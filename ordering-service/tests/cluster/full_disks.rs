@@ -25,7 +25,8 @@ use crate::{
 
 const ROOMY_MIB: u64 = 100_000;
 
-struct Disk(AtomicU64);
+/// Has this many MiB free.
+pub(crate) struct Disk(pub(crate) AtomicU64);
 
 impl FreeSpace for Disk {
     fn free_bytes(&self) -> io::Result<u64> {

@@ -25,6 +25,7 @@ use super::{
 use crate::{
     cluster::change::{carry_out, write},
     consensus::linearize,
+    disk_pressure,
     error::ApiError,
     limits,
     node::Node,
@@ -48,6 +49,11 @@ pub(crate) async fn start(node: &Node, mut request: MoveShardRequest) -> Result<
         }
         // A move that cannot proceed would block other moves, and turning it back bars the new cell's disks from the shard.
         let responding = responding(node);
+        let mut full = node.reach.full_disks(node.timing.alive_within());
+        full.extend(disk_pressure::is_full(node).then_some(node.identity.node_id));
+        if let Some((id, ..)) = nodes.iter().find(|(id, ..)| full.contains(id)) {
+            return Err(format!("node {id} of cell {cell} has a full disk: enlarge it first"));
+        }
         match nodes.iter().find(|(id, ..)| !responding.contains(id)) {
             Some((id, ..)) => {
                 Err(format!("node {id} of cell {cell} does not respond: start or remove it first"))
