@@ -89,6 +89,7 @@ region() {
   local in_main
   before_you_start
   follow "Add the region"
+  in_eu backups_beside_node_0
   in_main=$(groups_stored)
   crew_pod
   european identity sailor
@@ -105,6 +106,21 @@ region() {
   in_eu upgrade --wait-for-jobs --set nodes.bootstrap.waitSeconds=301
   (($(in_eu shards_stored) == 4)) || fail "eu does not have four shards after its job ran again"
   no_commit_failed
+}
+# Local volumes are bound to the machine of their first pod, and "Make a backup from a surviving disk" mounts this one with that of node 0.
+backups_beside_node_0() {
+  k apply -f - >/dev/null <<YAML
+apiVersion: v1
+kind: Pod
+metadata: { name: bind }
+spec:
+  restartPolicy: Never
+  nodeSelector: { kubernetes.io/hostname: "$(of_pod concordat-node-0 '{.spec.nodeName}')" }
+  containers: [{ name: bind, image: "$image", command: [ls], volumeMounts: [{ name: backups, mountPath: /backups }] }]
+  volumes: [{ name: backups, persistentVolumeClaim: { claimName: backups } }]
+YAML
+  k wait --for=jsonpath='{.status.phase}'=Succeeded pod/bind --timeout=120s >/dev/null || fail "the backup volume is not bound"
+  k delete pod bind >/dev/null
 }
 european() { domain=$eu_domain crew sailor concordat "$@"; }
 european_has_read() { [[ $(european history) == *"$1"* ]]; }
@@ -158,3 +174,42 @@ cell_site() {
   eventually 120 in_eu second_votes
 }
 second_votes() { admin status | awk '/second-node-0\./ && / second +4 +1 / { found = 1 } END { exit !found }'; }
+
+# The region's groups move to the first release while a member commits in one of them. Nothing waits for the region afterwards.
+retire_region() {
+  local groups shards committing gone
+  european name moving
+  european create --kind demls
+  groups=$(($(groups_stored) + $(in_eu groups_stored))) shards=$(($(shards_stored) + $(in_eu shards_stored)))
+  touch "$work/committing"
+  while [[ -e $work/committing ]]; do pilot update >/dev/null && echo ok || echo FAILED; done >"$work/commits" &
+  committing=$!
+  follow "Retire a region"
+  rm "$work/committing"
+  wait "$committing"
+  [[ $(sort -u "$work/commits") == ok ]] || fail "commits failed during the move"
+  echo "$(wc -l <"$work/commits") commits accepted in a group that moved, 0 failed"
+  in_eu h uninstall second --ignore-not-found --wait >/dev/null
+  in_eu k delete pvc -l app.kubernetes.io/name=concordat >/dev/null
+  eventually 60 absent_gateways
+  for gone in $(absent_gateways); do admin evict "$gone" --yes >/dev/null; done
+  ! absent_gateways || fail "groups still wait for a gateway of the region"
+
+  [[ $(admin status) != *eu/1* ]] || fail "the cell is still listed"
+  [[ "$(groups_stored) $(shards_stored)" == "$groups $shards" ]] || fail "main/1 does not have all $groups groups in $shards shards"
+  pilot send "after the move"
+  [[ $(crew sailor concordat history -g moving) == *"after the move"* ]] || fail "a member from the region does not get the next message"
+}
+absent_gateways() { admin gateways | awk '$4 == "NO" { print $1; found = 1 } END { exit !found }'; }
+
+# The name is used again, by a region that is then lost with its group. The other groups go on.
+retire_lost_region() {
+  local lost
+  follow "Add the region"
+  lost=$(european create 2>&1 | grep -oE '[0-9a-f]{32,}' | sed -n 1p)
+  follow "Retire a region that is lost"
+  [[ $(admin status) != *eu/1* ]] || fail "the cell is still listed"
+  [[ $(crew sailor concordat send -g "$lost" "is anybody there" 2>&1) == *deleted* ]] || fail "the lost group does not count as deleted"
+  pilot send "after the loss"
+  h test concordat >/dev/null || fail "helm test"
+}
