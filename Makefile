@@ -176,8 +176,9 @@ lint-web: ## The same for what is compiled to WebAssembly only
 	sdk/web/build.sh --lint
 
 .PHONY: lint-docs
-lint-docs: ## Check the links of the manual, that its snippets are those that the tests run, and that the changelog names the last release
+lint-docs: ## Check the manual's links, snippets and table of outages, and that the changelog names the last release
 	scripts/check-docs.py
+	scripts/check-outages.py
 	scripts/snippets.py --check
 	scripts/last-release.sh check
 

@@ -16,6 +16,7 @@ COPIED = [
     "helm/e2e/here",
     "scripts/attempt.sh",
     "scripts/check-layers.py",
+    "scripts/check-outages.py",
     "scripts/last-release.sh",
     "scripts/vectors.sh",
 ]
@@ -111,6 +112,30 @@ class Checks(unittest.TestCase):
             self.assertTrue(passes(code), code)
         for code in ("use crate::{Id, app::{App as A}};", "use crate::Client;", "fn f() { crate::client::f() }", "use super::super::app;", "use crate::*;"):
             self.assertFalse(passes(code), code)
+
+    def test_the_table_of_outages_has_a_row_for_everything_and_for_nothing_else(self) -> None:
+        for folder in ("docs/operate", "docs/reference", "helm/concordat/alerts", "proto/concordat/gateway"):
+            shutil.copytree(ROOT / folder, self.root / folder)
+        self.assertEqual(self.run_script("scripts/check-outages.py").returncode, 0)
+        page, settings = "docs/reference/outages.md", "docs/reference/settings.md"
+        for file, old, new, complaints in [
+            (settings, "admin shrink\n", "admin grow\n", ["admin grow has no row", "admin shrink does not exist"]),
+            (settings, "site pending\n", "site sync\n", ["site sync has no row", "site pending does not exist"]),
+            ("proto/concordat/gateway/v1/people.proto", "rpc SetBlocked", "rpc Mute", ["Mute has no row", "SetBlocked does not exist"]),
+            ("helm/concordat/alerts/concordat.yaml", "alert: ConcordatClockOff", "alert: Fire", ["Fire has no row", "ClockOff does not exist"]),
+            ("docs/operate/scale.md", "## Add nodes", "## Grow", ["scale.md#grow has no row", "scale.md#add-nodes does not exist"]),
+            (page, "| `GetGroupInfo` |", "| `GetGroupInfo`, `GetHead` |", ["GetHead has 2 rows"]),
+            (page, "`admin status` | Process | Local", "`admin status` | Planet | Magic", ["'Planet' is not", "'Magic' is not"]),
+            (page, "| Stalled | As when down | As when down |", "| Stalled | | As when down |", ["needs a text"]),
+        ]:
+            with self.subTest(new):
+                text = (self.root / file).read_text()
+                (self.root / file).write_text(text.replace(old, new))
+                result = self.run_script("scripts/check-outages.py")
+                (self.root / file).write_text(text)
+                self.assertEqual(result.returncode, 1)
+                for complaint in complaints:
+                    self.assertIn(complaint, result.stdout)
 
 
 if __name__ == "__main__":
