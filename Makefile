@@ -60,7 +60,7 @@ demo-netsplit: ready ## Only the second act of the demo: three sites, whose netw
 	$(TARGET_DIR)/debug/concordat-demo --act two $(ARGS)
 
 .PHONY: demo-regions
-demo-regions: ready ## A region joins a running cluster, is cut off and restarted, and keeps giving final answers; prove the result; ARGS=--quick
+demo-regions: ready ## A region joins a running cluster, keeps giving final answers while it is cut off, and is moved and retired; prove the result; ARGS=--quick
 	$(CARGO) build $(PROGRAMS)
 	$(TARGET_DIR)/debug/concordat-demo --act regions $(ARGS)
 

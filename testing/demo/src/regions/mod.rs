@@ -1,9 +1,11 @@
 //! The act on regions: a running cluster gets a second region, and groups are made in each and used from both. Then the new region is cut
 //! off and all its processes are killed and restarted. It goes on with final answers, and after the heal nothing is missing.
+//! In the end its groups move to the first region, and it is retired.
 
 mod cut;
 mod growth;
 mod proof;
+mod retirement;
 mod world;
 
 use std::time::{Duration, Instant};
@@ -29,7 +31,7 @@ impl Notes {
 /// Runs everything. Returns whether the proof succeeded.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<bool> {
     let progress = Progress::new();
-    progress.done("regions: a cluster gets a second region, which is then cut off");
+    progress.done("regions: a cluster gets a second region, which is cut off and later retired");
     let mut world = World::prepare()?;
     let outcome = play(&mut world, args.rounds(), &progress).await;
     world.stop().await;
@@ -52,6 +54,10 @@ async fn play(world: &mut World, rounds: usize, progress: &Progress) -> anyhow::
     progress.done("the link between the regions is back");
     proof::settle(&groups, progress).await?;
     notes.time("heal, until all have read everything", healed.elapsed());
+    for group in &groups {
+        group.talk(rounds).await?;
+    }
+    retirement::retire_eu(world, &people, &mut groups, &mut notes, progress).await?;
     for group in &groups {
         group.talk(rounds).await?;
     }

@@ -54,7 +54,7 @@ pub(super) async fn prove(
     let claim = format!(
         "the region joined without an election or a retried call in the running cluster, and gave final answers while it was cut off.\n\
          All members of each of the {} groups are in one state, and have read every message exactly once, in one order ({readings} readings).\n\
-         The three nodes of a group's region hold the same log. The other three do not serve it, and have no piece of it on their disks.",
+         Each log was only on the disks of its region. Then eu's groups moved to main without a failed call, left no piece behind, and eu was retired.",
         groups.len()
     );
     report::verdict(&findings, &claim);

@@ -88,7 +88,7 @@ impl Story {
         Ok(read)
     }
 
-    fn cut_off(&self, region: Region) {
+    pub(super) fn cut_off(&self, region: Region) {
         let mut parties = self.world.parties();
         parties.push(gateway_party(region.0 + SECOND_GATEWAY));
         let is_inside = |party: Party| u64::from(site_of(party)) == region.0;

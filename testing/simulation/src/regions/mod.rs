@@ -1,6 +1,6 @@
-//! A cluster that grows to three regions, is cut apart, and loses a cell, while clients work at every gateway.
+//! A cluster that grows to three regions, is cut apart, loses a cell and retires one, while clients work at every gateway.
 //!
-//! Every seed goes through the same acts, so that it checks every invariant: [`growth`], [`cut`] and [`loss`]. [`plan`] draws who is
+//! Every seed goes through the same acts, so that it checks every invariant: [`growth`], [`cut`], [`loss`] and [`moves`]. [`plan`] draws who is
 //! affected. [`load`], [`groups`], [`inbox`] and [`accounts`] play the clients, [`operator`] makes the administrative calls, and
 //! [`placement`] looks into the nodes.
 
@@ -12,13 +12,15 @@ mod growth;
 mod inbox;
 mod load;
 mod loss;
+mod moves;
 mod operator;
 mod placement;
 mod plan;
 
-use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::Context;
+use concordat_proto::ordering::v1::Catalogue;
 use ordering_service::config::Profile;
 use parking_lot::Mutex;
 use rand::Rng;
@@ -44,8 +46,8 @@ use crate::{
 const FAR: Way = Way { delay: Duration::from_millis(40), jitter: Duration::from_millis(20) };
 /// Once nothing is wrong any more, whatever was held up is done within this time.
 const SETTLED_WITHIN: Duration = Duration::from_secs(30);
-/// What all processes together allocate at most. Up to 20 nodes and 8 gateways start, and those that have ended free nothing.
-const BYTES_MAX: u64 = 512 << 20;
+/// What all processes together allocate at most. Up to 50 nodes and 8 gateways start, and those that have ended free nothing.
+const BYTES_MAX: u64 = 1 << 30;
 
 /// What a story came to.
 #[derive(Debug)]
@@ -82,6 +84,10 @@ struct Story {
     watchers: [Watcher; 3],
     /// A device was revoked, so new groups no longer get the doomed devices as members.
     has_revoked: Mutex<bool>,
+    /// The first region of each shard that has moved.
+    moved: Mutex<BTreeMap<u32, Region>>,
+    /// The newest catalogue that a node was seen with.
+    catalogue: Mutex<Option<Arc<Catalogue>>>,
 }
 
 /// Tells the story of a seed. The simulation has begun.
@@ -102,6 +108,7 @@ pub async fn run(seed: u64) -> anyhow::Result<Outcome> {
     let read = story.cut_and_heal(&devices).await?;
     story.replace_a_disk().await.context("replacing a disk")?;
     story.lose_and_restore(&devices).await?;
+    story.move_and_retire().await?;
 
     story.act("the end");
     story.settle().await.context("at the end")?;
@@ -144,6 +151,8 @@ impl Story {
             watchers: gateways.clone().map(Watcher::start),
             rng: Mutex::new(seed::rng(seed, 3)),
             has_revoked: Mutex::default(),
+            moved: Mutex::default(),
+            catalogue: Mutex::default(),
             plan,
             world,
             rules,

@@ -4,8 +4,8 @@ use std::{path::Path, time::Duration};
 
 use anyhow::{Context, bail, ensure};
 use concordat_proto::ordering::v1::{
-    AddShardsRequest, AssignGroup, BackupRequest, Command, GiveUpCellRequest, Submission, SubmitRequest,
-    admin_client::AdminClient, command, outcome::Outcome,
+    AddShardsRequest, AssignGroup, BackupRequest, Command, GiveUpCellRequest, MoveShardRequest,
+    RetireCellRequest, Submission, SubmitRequest, admin_client::AdminClient, command, outcome::Outcome,
 };
 use futures::{StreamExt, stream};
 use ordering_service::backup;
@@ -66,6 +66,33 @@ impl Story {
         let give_up = async |mut admin: AdminClient<Channel>| admin.give_up_cell(request.clone()).await;
         self.administer("give up the cell", &Region::ALL, &give_up).await?;
         self.administer("give up the cell again", &Region::ALL, &give_up).await.map(drop)
+    }
+
+    /// Returns when the move is in the catalogue.
+    pub(super) async fn move_shard(&self, shard: u32, to: Region) -> anyhow::Result<()> {
+        let request = MoveShardRequest { shard, cell: to.cell(), may_leave_region: true };
+        let start = async |mut admin: AdminClient<Channel>| admin.move_shard(request.clone()).await;
+        self.administer("move a shard", &Region::ALL, &start).await.map(drop)
+    }
+
+    /// False if the move is past the stage in which that is possible.
+    pub(super) async fn try_to_turn_back(&self, shard: u32, to: Region) -> anyhow::Result<bool> {
+        let request = MoveShardRequest { shard, cell: to.cell(), may_leave_region: true };
+        let is_late = |status: &Status| {
+            ["too late", "only one can", "has erased"].iter().any(|words| status.message().contains(words))
+        };
+        let turn = async |mut admin: AdminClient<Channel>| match admin.move_shard(request.clone()).await {
+            Err(status) if is_late(&status) => Ok(Response::new(false)),
+            answer => answer.map(|_| Response::new(true)),
+        };
+        self.administer("turn a move back", &Region::ALL, &turn).await
+    }
+
+    pub(super) async fn retire(&self, region: Region) -> anyhow::Result<()> {
+        let request = RetireCellRequest { cell: region.cell(), lost_shards: Vec::new() };
+        let retire = async |mut admin: AdminClient<Channel>| admin.retire_cell(request.clone()).await;
+        self.administer("retire the cell", &Region::ALL, &retire).await?;
+        self.administer("retire the cell again", &[Region::MAIN], &retire).await.map(drop)
     }
 
     /// Saves a cell, and checks that the backup has no shard of another.

@@ -14,10 +14,13 @@ use testbed::{check::FinalLogs, wait::until};
 use super::{Region, SETTLED_WITHIN, Story};
 
 impl Story {
-    /// The newest catalogue that a running node has.
+    /// The newest catalogue that a node has, or had before it crashed.
     pub(super) fn catalogue(&self) -> anyhow::Result<Arc<Catalogue>> {
         let catalogues = self.world.node_ids().into_iter().filter_map(|id| self.world.node(id)?.catalogue());
-        catalogues.max_by_key(|catalogue| catalogue.version).context("no node has a catalogue")
+        let running: Vec<_> = catalogues.collect();
+        let mut newest = self.catalogue.lock();
+        *newest = running.into_iter().chain(newest.take()).max_by_key(|catalogue| catalogue.version);
+        newest.clone().context("no node has a catalogue")
     }
 
     pub(super) fn shards_of(&self, region: Region) -> anyhow::Result<Vec<u32>> {
@@ -60,12 +63,13 @@ impl Story {
         Ok(log)
     }
 
-    /// The logs of a region's load, as each of its nodes has them.
+    /// The logs of a region's load, as each node of their present cell has them.
     pub(super) fn logs(&self, region: Region) -> anyhow::Result<FinalLogs> {
         let mut logs = FinalLogs::new();
         for group in self.loads[region.index()].groups() {
             let mut copies = BTreeMap::new();
-            for node in self.world.nodes_in(region.name()) {
+            let home = self.shards_with(&group).first().and_then(|shard| self.new_home(*shard));
+            for node in self.world.nodes_in(home.unwrap_or(region).name()) {
                 let log = self.log_at(node, &group)?.into_iter().map(Entry::try_from);
                 copies.insert(format!("node-{node}"), log.collect::<Result<_, _>>()?);
             }
@@ -79,13 +83,19 @@ impl Story {
         for region in Region::ALL {
             let own = self.shards_of(region)?;
             for id in self.world.nodes_in(region.name()) {
-                let stored = self.world.node(id).context("a node does not run")?.storage.shards();
+                let storage = self.world.node(id).context("a node does not run")?.storage.clone();
+                let mut stored = storage.shards();
+                // A new node of `main/1` has the cluster's first shards even if they have moved, but they stay empty.
+                stored.retain(|shard| {
+                    self.new_home(*shard).is_none()
+                        || !storage.kept_rows(*shard).is_ok_and(|rows| rows.is_empty())
+                });
                 let is_own = stored.iter().all(|shard| *shard == 0 || own.contains(shard));
                 ensure!(is_own, "node {id} stores the shards {stored:?}, and its cell has {own:?}");
             }
             for group in self.loads[region.index()].groups() {
                 let shards = Vec::from_iter(self.shards_with(&group));
-                let is_at_home = matches!(shards[..], [shard] if own.contains(&shard));
+                let is_at_home = matches!(shards[..], [shard] if own.contains(&shard) || self.moved.lock().get(&shard) == Some(&region));
                 ensure!(is_at_home, "a group of {region} is in the shards {shards:?}, not in one of {own:?}");
             }
         }

@@ -5,12 +5,12 @@ use mls_client::{Committed, GroupKind};
 use testbed::{check::check_residency, room::Room};
 
 use super::{
-    until,
+    assert_refused, until,
     world::{SHIP, Setup, World, settle, strings, talk},
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_site_goes_on_with_a_group_of_another_cell_while_it_is_cut_off_and_merges() {
+async fn a_site_goes_on_with_a_group_of_another_cell_while_it_is_cut_off_and_merges_even_after_a_move() {
     let world = World::prepare(Setup { has_ship: true, ..Setup::default() });
     let ship = world.gateway(SHIP);
     ship.service().add_args(strings(["--away-days", "45"]));
@@ -48,4 +48,18 @@ async fn a_site_goes_on_with_a_group_of_another_cell_while_it_is_cut_off_and_mer
     }
     let backlog = async || ship.service().metrics().await.unwrap().sum("concordat_gateway_backlog_entries");
     until("the backlog to be ashore", async || backlog().await == Some(0.0)).await;
+
+    // The cell of a group is retired while the site has a branch of it.
+    world.links.isolate(SHIP, Cut::Reset).unwrap();
+    assert!(matches!(ann.update(&in_eu.id).await.unwrap(), Committed::Provisional { .. }));
+    in_eu.talk().await.unwrap();
+    let (main, retire) = (world.cluster.node(1), ["retire-cell", "eu/1", "--to", "main/1", "--yes"]);
+    assert_refused(world.cluster.operate(&main, &retire[..2]).await, &["--to"]);
+    assert_refused(world.cluster.operate(&main, &retire[..4]).await, &["shard 2 moves to main/1", "--yes"]);
+    world.admin(&main, &retire).await;
+    world.eu.nodes[0].service().kill().await.unwrap();
+    world.cluster.heal();
+    settle(&in_eu).await;
+    talk(&rooms).await;
+    world.until_healthy(&main).await;
 }
