@@ -38,8 +38,9 @@ pub use view::GroupRows;
 pub(crate) use view::StoredEntry;
 
 /// The format of what is stored. 3: branches are a queue. 4: leaves have stamps, and restrictions have generations. 5: a site keeps a
-/// copy of the directory, and groups that the cluster has not confirmed.
-const FORMAT: u32 = 5;
+/// copy of the directory, and groups that the cluster has not confirmed. 6: queues that were salvaged from a restored cell, which an older
+/// program would never deliver.
+const FORMAT: u32 = 6;
 /// The oldest format that is migrated.
 const OLDEST_FORMAT: u32 = 2;
 /// These two bound the memory of the storage, however large a backlog is. The operating system caches the files.

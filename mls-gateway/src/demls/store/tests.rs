@@ -194,3 +194,19 @@ fn format_5_opens_with_its_copy_of_the_directory_and_what_waits_to_be_reported()
     let is_provisional = |group| GroupRows::new(Arc::clone(&store), group).provisional().unwrap().is_some();
     assert_eq!(store.groups().unwrap().into_iter().map(is_provisional).filter(|is| *is).count(), 1);
 }
+
+/// The sample is of the gateway of `store-4.hex`, after its group's cell was restored in version 4 of the catalogue.
+#[test]
+fn format_6_opens_with_the_queue_that_was_salvaged_from_a_restored_cell() {
+    let dirs = ["store-4.hex", "store-6.hex"].map(from_sample);
+    let [before, after] = dirs.each_ref().map(|dir| Arc::new(open(dir).unwrap()));
+    let [group] = &after.salvaged_groups().unwrap()[..] else { panic!("the sample has one group") };
+    let rows = |store| GroupRows::new(Arc::clone(store), group.clone());
+    let queued: Vec<_> = rows(&before).queue(0).map(|queued| queued.unwrap().entry).collect();
+    assert_eq!(queued.len(), 5);
+    assert_eq!(rows(&after).salvaged().map(Result::unwrap).collect::<Vec<_>>(), queued);
+
+    rows(&before).salvage_queue(4).unwrap();
+    let stored = |store: &Store| store.scan(&[SALVAGED], &[SALVAGED]).map(Result::unwrap).collect::<Vec<_>>();
+    assert_eq!(stored(&before), stored(&after), "this program writes other rows, which needs a new format");
+}
