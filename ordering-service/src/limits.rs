@@ -226,6 +226,11 @@ pub(crate) const COMPLAINT_INTERVAL: Duration = Duration::from_secs(10);
 
 // Placement of leaders.
 
+/// A stream of pings or heartbeats is replaced after this time. Its connection also carries votes, and only a new call makes the
+/// channel replace a connection that the peer has asked to close.
+pub(crate) const REPEAT_STREAM_AGE: Duration = Duration::from_secs(30);
+/// A round trip that has changed by no more than this, or than a sixteenth, is not reported to peers again.
+pub(crate) const ROUND_TRIP_NOISE: Duration = Duration::from_micros(500);
 /// Pings of one peer of which the fastest counts as the round trip.
 pub(crate) const ROUND_TRIP_SAMPLES: usize = 32;
 /// Sites that one node counts submissions of; those of further sites count as if they named none.

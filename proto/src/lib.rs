@@ -11,6 +11,8 @@ pub mod codec;
 pub mod convert;
 #[warn(missing_docs, clippy::all)]
 mod mls_message;
+#[warn(missing_docs, clippy::all)]
+mod quorum_state;
 
 /// All `.proto` files as one encoded `FileDescriptorSet`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

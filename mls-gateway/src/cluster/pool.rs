@@ -364,6 +364,8 @@ impl QuorumWatch {
     pub(super) async fn open(&self) -> Option<Response<Streaming<QuorumState>>> {
         let mut request = Request::new(WatchQuorumRequest {
             interval_ms: self.interval_ms,
+            // A site reads its rare states itself, in `uplink`.
+            accepts_ages: self.interval_ms == 0,
             ..WatchQuorumRequest::default()
         });
         // The watch is how a gateway learns of a restore, so it must never be refused for one.
@@ -376,9 +378,10 @@ impl QuorumWatch {
     }
 
     async fn listen(&self, mut states: Streaming<QuorumState>) {
-        let mut catalogue = None;
+        let (mut catalogue, mut last) = (None, QuorumState::default());
         // A node sends one every 100 ms: silence means that it hangs or that the link is cut.
-        while let Ok(Ok(Some(mut state))) = timeout(QUORUM_REPORT_TTL, states.message()).await {
+        while let Ok(Ok(Some(message))) = timeout(QUORUM_REPORT_TTL, states.message()).await {
+            let Some(mut state) = message.expanded(&mut last) else { return };
             let Some(pool) = self.pool.upgrade() else { return };
             if self.distance.is_unanswered() {
                 // Its quorum is of no use here.

@@ -264,6 +264,8 @@ impl Ordering for OrderingApi {
             interval,
             older,
             sent: None,
+            accepts_ages: request.get_ref().accepts_ages,
+            last: QuorumState::default(),
             _watching: watching,
         };
         let mut response = Response::new(stream::unfold(watch, QuorumWatch::next).boxed());
@@ -293,6 +295,9 @@ struct QuorumWatch {
     older: Option<Arc<str>>,
     /// The members and the catalogue's version that were sent last.
     sent: Option<(Vec<String>, u64)>,
+    accepts_ages: bool,
+    /// The previous state, without members and catalogue.
+    last: QuorumState,
     /// A gateway that may hold branches counts as connected as long as it watches.
     _watching: Option<Watching>,
 }
@@ -318,8 +323,11 @@ impl QuorumWatch {
             (state.cell, state.generation) = (node.config.cell.to_string(), node.storage.cell().generation);
         }
         let now = (std::mem::take(&mut state.members), version);
+        let last = std::mem::replace(&mut self.last, state.clone());
         if self.sent.as_ref() != Some(&now) {
             (state.members, state.catalogue) = (now.0.clone(), cells::published(node));
+        } else if self.accepts_ages {
+            state = state.shortened(last);
         }
         self.sent = Some(now);
         Some((Ok(state), self))

@@ -5,9 +5,13 @@ use std::{collections::HashMap, sync::Arc};
 use bytes::Bytes;
 use concordat_proto::raft::v1::{
     self as pb, install_snapshot_request::Request as Part, peers_server::Peers,
+    repeat_request::Request as Repeated, repeat_response::Response as Answer,
     replicate_request::Request as Inbound, replicate_response::Response as Outbound,
 };
-use futures::StreamExt;
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use service_kit::{net::PeerInfo, tls::Role};
 use tokio::{
     sync::{Semaphore, mpsc},
@@ -27,6 +31,7 @@ use crate::{
     raft::{
         identity::{Cluster, Stranger},
         peer::Complaints,
+        repeat::LastResponse,
         shard::SharedShard,
         wire::{self, Malformed},
     },
@@ -35,12 +40,13 @@ use crate::{
 };
 
 /// `concordat.raft.v1.Peers`.
+#[derive(Clone)]
 pub(crate) struct PeersApi {
     node: Arc<Node>,
     admission: Arc<Admission>,
-    complaints: Complaints,
+    complaints: Arc<Complaints>,
     /// Snapshots that are being received.
-    receiving: Semaphore,
+    receiving: Arc<Semaphore>,
 }
 
 impl PeersApi {
@@ -48,8 +54,8 @@ impl PeersApi {
         Self {
             node: admission.node().clone(),
             admission,
-            complaints: Complaints::default(),
-            receiving: Semaphore::new(limits::SNAPSHOTS_RECEIVED),
+            complaints: Arc::default(),
+            receiving: Arc::new(Semaphore::new(limits::SNAPSHOTS_RECEIVED)),
         }
     }
 
@@ -73,6 +79,71 @@ impl PeersApi {
     ) -> Result<&SharedShard, ApiError> {
         self.check(from, hello)?;
         self.node.replica(shard)
+    }
+
+    async fn answer_heartbeat(
+        &self,
+        from: Option<NodeId>,
+        request: pb::HeartbeatRequest,
+    ) -> Result<pb::AppendResult, ApiError> {
+        let shard = self.shard(from, request.hello.as_ref(), request.shard)?;
+        let append = wire::append_in(request.append.ok_or(Malformed("a heartbeat without a request"))?)?;
+        Ok(wire::result_out(shard.append(append).await?))
+    }
+
+    fn answer_ping(
+        &self,
+        from: Option<NodeId>,
+        request: &pb::PingRequest,
+    ) -> Result<pb::PingResponse, ApiError> {
+        let hello = request.hello.as_ref();
+        self.check(from, hello)?;
+        let (me, asking) = (self.node.identity.node_id, hello.map_or(0, |hello| hello.node_id));
+        let catalogue = self.node.catalogue();
+        // Ages are taken now, not from the last sample: the asker counts from when it asked.
+        let led = self.node.shards()?.iter().filter_map(|shard| {
+            let view = shard.view();
+            let quorum_at = view.led_quorum_at.filter(|_| view.leader == Some(me))?;
+            let quorum_age_ms = u64::try_from(quorum_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let without_you = shard.node(asking).is_none();
+            // Its data shards are from a backup, or from before a restore, and say nothing about the cluster's.
+            if shard.id() != DIRECTORY && !self.node.cells.is_in_service() {
+                return None;
+            }
+            let (generation, last_departure) = match catalogue.as_ref().filter(|_| shard.id() != DIRECTORY) {
+                // Only other cells need these two. A progress that cannot be read delays the directory, and loses nothing.
+                Some(all) => (all.shard_generation(shard.id()), shard.reader().last_departure().unwrap_or(0)),
+                None => (0, 0),
+            };
+            Some(pb::LedShard {
+                shard: shard.id(),
+                term: view.term,
+                quorum_age_ms,
+                without_you,
+                generation,
+                last_departure,
+                committed_index: shard.committed_index(),
+                is_full: disk_pressure::refuses_submissions(&self.node),
+            })
+        });
+        let gateways = self.node.watchers.here().into_iter();
+        let gateways = gateways.map(|id| bytes::Bytes::copy_from_slice(&id.0)).collect();
+        Ok(pb::PingResponse {
+            led: led.collect(),
+            gateways,
+            round_trips: self.node.reach.own_round_trips(self.node.timing.alive_within()),
+            should_not_lead: self.node.should_not_lead() || crate::cluster::hold::is_catching_up(&self.node),
+            now_ms: self.node.clock.own_ms(),
+            rules: self.node.rules,
+            disk_full: disk_pressure::is_full(&self.node),
+            older_gateways: self
+                .node
+                .watchers
+                .older()
+                .into_iter()
+                .take(limits::OLDER_GATEWAYS_NAMED)
+                .collect(),
+        })
     }
 }
 
@@ -160,13 +231,7 @@ impl Peers for PeersApi {
         &self,
         request: Request<pb::HeartbeatRequest>,
     ) -> Result<Response<pb::AppendResult>, Status> {
-        let (from, request) = (proven(&request), request.into_inner());
-        let shard = self.shard(from, request.hello.as_ref(), request.shard)?;
-        let append =
-            request.append.ok_or(Malformed("a heartbeat without a request")).map_err(ApiError::from)?;
-        let append = wire::append_in(append).map_err(ApiError::from)?;
-        let result = shard.append(append).await.map_err(ApiError::from)?;
-        Ok(Response::new(wire::result_out(result)))
+        Ok(Response::new(self.answer_heartbeat(proven(&request), request.into_inner()).await?))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
@@ -251,54 +316,45 @@ impl Peers for PeersApi {
     }
 
     async fn ping(&self, request: Request<pb::PingRequest>) -> Result<Response<pb::PingResponse>, Status> {
-        let hello = request.get_ref().hello.as_ref();
-        self.check(proven(&request), hello)?;
-        let (me, asking) = (self.node.identity.node_id, hello.map_or(0, |hello| hello.node_id));
-        let catalogue = self.node.catalogue();
-        // Ages are taken now, not from the last sample: the asker counts from when it asked.
-        let led = self.node.shards()?.iter().filter_map(|shard| {
-            let view = shard.view();
-            let quorum_at = view.led_quorum_at.filter(|_| view.leader == Some(me))?;
-            let quorum_age_ms = u64::try_from(quorum_at.elapsed().as_millis()).unwrap_or(u64::MAX);
-            let without_you = shard.node(asking).is_none();
-            // Its data shards are from a backup, or from before a restore, and say nothing about the cluster's.
-            if shard.id() != DIRECTORY && !self.node.cells.is_in_service() {
-                return None;
+        Ok(Response::new(self.answer_ping(proven(&request), request.get_ref())?))
+    }
+
+    type RepeatStream = BoxStream<'static, Result<pb::RepeatResponse, Status>>;
+
+    async fn repeat(
+        &self,
+        request: Request<Streaming<pb::RepeatRequest>>,
+    ) -> Result<Response<Self::RepeatStream>, Status> {
+        let (from, inbound) = (proven(&request), request.into_inner());
+        let series =
+            Series { api: self.clone(), from, inbound, request: None, response: LastResponse::default() };
+        // A draining server ends its streams, so that it does not wait for its peers.
+        let stop = self.node.stop.clone().cancelled_owned();
+        Ok(Response::new(stream::try_unfold(series, Series::next).take_until(stop).boxed()))
+    }
+}
+
+/// The receiving side of one series of pings or heartbeats.
+struct Series {
+    api: PeersApi,
+    from: Option<NodeId>,
+    inbound: Streaming<pb::RepeatRequest>,
+    request: Option<Repeated>,
+    response: LastResponse,
+}
+
+impl Series {
+    async fn next(mut self) -> Result<Option<(pb::RepeatResponse, Self)>, Status> {
+        let Some(message) = self.inbound.message().await? else { return Ok(None) };
+        self.request = message.request.or(self.request);
+        let response = match &self.request {
+            Some(Repeated::Ping(ping)) => Answer::Ping(self.api.answer_ping(self.from, ping)?),
+            Some(Repeated::Heartbeat(heartbeat)) => {
+                Answer::Heartbeat(self.api.answer_heartbeat(self.from, heartbeat.clone()).await?)
             }
-            let (generation, last_departure) = match catalogue.as_ref().filter(|_| shard.id() != DIRECTORY) {
-                // Only other cells need these two. A progress that cannot be read delays the directory, and loses nothing.
-                Some(all) => (all.shard_generation(shard.id()), shard.reader().last_departure().unwrap_or(0)),
-                None => (0, 0),
-            };
-            Some(pb::LedShard {
-                shard: shard.id(),
-                term: view.term,
-                quorum_age_ms,
-                without_you,
-                generation,
-                last_departure,
-                committed_index: shard.committed_index(),
-                is_full: disk_pressure::refuses_submissions(&self.node),
-            })
-        });
-        let gateways = self.node.watchers.here().into_iter();
-        let gateways = gateways.map(|id| bytes::Bytes::copy_from_slice(&id.0)).collect();
-        Ok(Response::new(pb::PingResponse {
-            led: led.collect(),
-            gateways,
-            round_trips: self.node.reach.own_round_trips(self.node.timing.alive_within()),
-            should_not_lead: self.node.should_not_lead() || crate::cluster::hold::is_catching_up(&self.node),
-            now_ms: self.node.clock.own_ms(),
-            rules: self.node.rules,
-            disk_full: disk_pressure::is_full(&self.node),
-            older_gateways: self
-                .node
-                .watchers
-                .older()
-                .into_iter()
-                .take(limits::OLDER_GATEWAYS_NAMED)
-                .collect(),
-        }))
+            None => return Err(ApiError::from(Malformed("a repetition of no request")).into()),
+        };
+        Ok(Some((self.response.shorten(response), self)))
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod peer;
 pub(crate) mod peer_stream;
 pub(crate) mod proposals;
 pub(crate) mod reach;
+pub(crate) mod repeat;
 pub(crate) mod shard;
 pub(crate) mod shards;
 pub(crate) mod timing;

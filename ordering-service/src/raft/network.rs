@@ -29,6 +29,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
     peer::{Peer, PeerError, Peers},
+    repeat::Repeater,
     timing::Timing,
     wire,
 };
@@ -68,11 +69,13 @@ pub(crate) struct PeerClient {
     target: NodeId,
     peer: Option<Arc<Peer>>,
     purpose: Purpose,
+    heartbeats: Repeater,
 }
 
 impl ShardNetwork {
     fn client(&self, target: NodeId, node: &NodeInfo, purpose: Purpose) -> PeerClient {
-        PeerClient { network: self.clone(), target, peer: self.peers.get(target, node), purpose }
+        let (peer, heartbeats) = (self.peers.get(target, node), Repeater::default());
+        PeerClient { network: self.clone(), target, peer, purpose, heartbeats }
     }
 }
 
@@ -124,8 +127,7 @@ impl PeerClient {
             shard: self.network.shard,
             append: Some(wire::append_out(request)),
         };
-        let mut client = peer.fast();
-        let answer = peer.ask(limit, client.heartbeat(request)).await;
+        let answer = self.heartbeats.heartbeat(&peer, request, limit).await;
         let answer = answer.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
         wire::result_in(answer).map_err(|malformed| RPCError::Network(NetworkError::new(&malformed)))
     }

@@ -16,7 +16,7 @@ use service_kit::{channel::Channel, net::SharedNetwork};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, transport::Endpoint};
 
-use super::{identity::Identity, peer_stream::PeerStream};
+use super::{identity::Identity, peer_stream::PeerStream, repeat::Repeater};
 use crate::{
     limits,
     types::{NodeId, NodeInfo},
@@ -42,6 +42,9 @@ pub struct Peer {
     bulk: Channel,
     snapshots: Channel,
     stream: PeerStream,
+    pub(super) pings: Repeater,
+    /// Its last answer to a ping said that it serves `Repeat`.
+    takes_repeats: AtomicBool,
     complaints: Complaints,
 }
 
@@ -59,6 +62,8 @@ impl Peer {
             bulk: channel(&info.peer_address, network)?,
             snapshots: channel(&info.peer_address, network)?,
             stream: PeerStream::default(),
+            pings: Repeater::default(),
+            takes_repeats: AtomicBool::new(false),
             info,
             complaints: Complaints::default(),
         })
@@ -71,6 +76,14 @@ impl Peer {
     /// The stream that carries the entries of all shards.
     pub fn stream(&self) -> &PeerStream {
         &self.stream
+    }
+
+    pub(super) fn takes_repeats(&self) -> bool {
+        self.takes_repeats.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_takes_repeats(&self, takes_repeats: bool) {
+        self.takes_repeats.store(takes_repeats, Ordering::Relaxed);
     }
 
     pub fn fast(&self) -> PeersClient<Channel> {

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use concordat_proto::raft::v1::{LedShard, PingRequest, PingResponse, RoundTrip};
+use concordat_proto::raft::v1::{LedShard, PingResponse, RoundTrip};
 use group_log::fork::GatewayId;
 use parking_lot::Mutex;
 use service_kit::clock::ticker;
@@ -138,8 +138,7 @@ impl Reach {
     async fn ping(&self, peer: &Peer, clocks: &Clocks, limit: Duration) -> Result<(), PeerError> {
         // Everything that the answer says held at the latest when it was asked for.
         let sent = Instant::now();
-        let mut client = peer.fast();
-        let answer = peer.ask(limit, client.ping(PingRequest { hello: peer.hello() })).await?;
+        let answer = peer.pings.ping(peer, limit).await?;
         // Nodes of before tell no time. An answer is late if this machine was paused: nobody knows when it was given.
         if answer.now_ms > 0 && sent.elapsed() <= limit {
             clocks.told(peer.node_id(), answer.now_ms, sent.elapsed());

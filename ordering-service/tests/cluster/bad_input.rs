@@ -201,6 +201,11 @@ async fn operators_and_peers() {
     let foreign =
         raft::Hello { cluster_id: "another".into(), node_id: 7, to_node_id: 1, ..raft::Hello::default() };
     check(peers.ping(raft::PingRequest { hello: Some(foreign.clone()) }).await.unwrap_err(), "STRANGER");
+    let ping = raft::repeat_request::Request::Ping(raft::PingRequest { hello: Some(foreign.clone()) });
+    for (request, reason) in [(Some(ping), "STRANGER"), (None, "MALFORMED")] {
+        let answers = peers.repeat(tokio_stream::once(raft::RepeatRequest { request })).await;
+        check(answers.unwrap().into_inner().message().await.unwrap_err(), reason);
+    }
     check(peers.join(raft::JoinRequest::default()).await.unwrap_err(), "PRECONDITION");
     let requests =
         vec![raft::ReplicateRequest { request: Some(raft::replicate_request::Request::Hello(foreign)) }];

@@ -103,6 +103,7 @@ pub const ROWS: &[Row] = &[
     row(Server::Peers, "Submit"),
     row(Server::Peers, "FindListeners"),
     row(Server::Peers, "Ping"),
+    row(Server::Peers, "Repeat"),
     row(Server::Ordering, "Submit"),
     row(Server::Ordering, "Subscribe"),
     row(Server::Ordering, "ReadEntries"),
