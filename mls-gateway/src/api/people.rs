@@ -35,8 +35,9 @@ impl People for Api {
         request: Request<pb::ListDevicesRequest>,
     ) -> Result<Response<pb::ListDevicesResponse>, Status> {
         let reader = self.client(&request)?;
+        let pb::ListDevicesRequest { people, allow_stale } = request.into_inner();
         Ok(Response::new(pb::ListDevicesResponse {
-            client_ids: self.devices(&reader, request.into_inner().people).await?,
+            client_ids: self.devices(&reader, people, allow_stale).await?,
         }))
     }
 

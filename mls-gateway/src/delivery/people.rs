@@ -156,12 +156,17 @@ impl Delivery {
         &self,
         reader: &ClientId,
         people: Vec<Bytes>,
+        allow_stale: bool,
     ) -> Result<Vec<Bytes>, GatewayError> {
         self.meter.read(reader)?;
         let person =
             |id| convert::client_id("people", id).map(|id| id.person()).map_err(GatewayError::bad_wire);
         let people = Vec::from_iter(people.into_iter().map(person).collect::<Result<BTreeSet<_>, _>>()?);
-        let known = self.directory.accounts(reader, &people).await?.devices;
+        let nearby = if allow_stale { self.directory.nearby_devices(reader, &people).await } else { None };
+        let known = match nearby {
+            Some(devices) => devices,
+            None => self.directory.accounts(reader, &people).await?.devices,
+        };
         let mut unknown: BTreeSet<_> = people.iter().map(ClientId::to_bytes).collect();
         for device in &known {
             unknown.remove(person_of(&device.client_id));

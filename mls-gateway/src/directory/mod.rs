@@ -8,6 +8,7 @@ mod site;
 mod verdicts;
 
 use std::{
+    collections::BTreeSet,
     pin::pin,
     sync::{Arc, OnceLock},
 };
@@ -16,15 +17,15 @@ use bytes::Bytes;
 use concordat_proto::{
     convert,
     gateway::v1::GetAccountResponse,
-    log::v1::AccountRecord,
+    log::v1::{AccountRecord, Device},
     ordering::v1::{
         ChangeAccount, Command, GetKeyPackageStatusResponse, KeyPackagesUploaded, ReadAccountsResponse,
         UploadKeyPackages, change_account::Change, command,
     },
 };
-use group_log::{ClientId, account::Presented};
+use group_log::{ClientId, account::Presented, person::person_of};
 use service_kit::clock::SharedClock;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::site::Request;
 pub(crate) use self::{site::SiteDirectory, verdicts::Reach};
@@ -158,6 +159,21 @@ impl Directory {
             self.read(people, ask(true), |site| site.accounts(reader, people), ask(false)).await?;
         accounts.devices.retain(|device| !self.restrictions.is_revoked_here(&device.client_id));
         Ok(accounts)
+    }
+
+    /// The same from the nearest current copy, in a cluster with regions. `None` unless that copy has a device of each person, so that
+    /// someone who has just signed up is never taken for unknown.
+    pub(crate) async fn nearby_devices(&self, reader: &ClientId, people: &[ClientId]) -> Option<Vec<Device>> {
+        let board = &self.cluster.board;
+        if self.site.is_some() || !board.cells.exist() || !board.has_quorum(DIRECTORY_SHARD, Instant::now()) {
+            return None;
+        }
+        let ask =
+            self.cluster.reader.accounts(reader, people.iter().map(ClientId::to_bytes).collect(), false);
+        let mut devices = timeout(DIRECTORY_COPY_AFTER, ask).await.ok()?.ok()?.devices;
+        devices.retain(|device| !self.restrictions.is_revoked_here(&device.client_id));
+        let known: BTreeSet<&[u8]> = devices.iter().map(|device| person_of(&device.client_id)).collect();
+        people.iter().all(|person| known.contains(person.as_bytes())).then_some(devices)
     }
 
     /// The devices of a client's person, and the people whom it has blocked.

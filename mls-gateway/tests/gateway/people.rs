@@ -176,7 +176,7 @@ async fn to_who_is_blocked_a_person_looks_like_nobody_and_cannot_be_added() {
     ann.block(&gateway, "mal", true).await;
 
     let devices = async |reader: &Device, person: &'static str| {
-        let request = pb::ListDevicesRequest { people: vec![person.into()] };
+        let request = pb::ListDevicesRequest { people: vec![person.into()], allow_stale: false };
         reader.people(&gateway).list_devices(request).await.unwrap().into_inner().client_ids
     };
     assert_eq!(devices(&bob, "ann").await, [ann.id]);

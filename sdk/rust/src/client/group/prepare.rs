@@ -154,7 +154,9 @@ impl GroupDriver<'_> {
             guests.iter_mut().filter(|guest| matches!(guest.invite.target, Target::Person(_))).collect();
         for part in people.chunks_mut(LISTED_PEOPLE) {
             let people = part.iter().map(|guest| guest.invite.target.id().0.clone().into()).collect();
-            let listed = match self.transport().list_devices(ListDevicesRequest { people }).await {
+            // A device that is too new for the list joins by itself, like one that signs in a moment later.
+            let request = ListDevicesRequest { people, allow_stale: true };
+            let listed = match self.transport().list_devices(request).await {
                 Ok(listed) => listed.client_ids,
                 Err(error) if error.is_temporary() || error.code == Code::Unauthenticated => {
                     return Err(error.into());
