@@ -127,3 +127,6 @@ pub(crate) const CLIENT_MESSAGES: usize = 100;
 
 /// Groups that an idle device listens to.
 pub(crate) const DEVICE_GROUPS: usize = 5;
+
+/// The nodes' flags in a cluster with retention. No run lasts long enough for it to delete anything.
+pub(crate) const RETENTION_ARGS: [&str; 2] = ["--retain-hours", "720"];

@@ -153,8 +153,8 @@ fn cluster(dir: &TempDir, kind: Kind) -> ClusterOptions {
     if kind == Kind::Demls {
         options.gateway_args.extend(["--data-dir".into(), dir.path().join("gateway").display().to_string()]);
     }
-    if kind == Kind::MlsRetention {
-        options.node_args.extend(["--retain-hours".into(), "720".into()]);
+    if matches!(kind, Kind::MlsRetention | Kind::MlsRolesRetention) {
+        options.node_args.extend(crate::limits::RETENTION_ARGS.map(String::from));
     }
     options
 }

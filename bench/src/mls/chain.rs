@@ -33,6 +33,8 @@ pub(crate) struct Wanted {
     pub(crate) messages: usize,
     /// Of each message, before it is encrypted.
     pub(crate) message_bytes: usize,
+    /// The founder is the group's admin.
+    pub(crate) has_roles: bool,
 }
 
 impl Wanted {
@@ -59,7 +61,7 @@ pub(crate) struct Chain {
 
 impl Chain {
     fn build(id: String, group_id: Bytes, wanted: Wanted, path: Path, number: usize) -> anyhow::Result<Self> {
-        let mut group = Group::found_as(&id, &group_id, wanted.members, path)?;
+        let mut group = Group::found_as(&id, &group_id, wanted.members, path, wanted.has_roles)?;
         let (opened, body) = (group.commits.len(), vec![7; wanted.message_bytes]);
         let messages = (0..wanted.messages).map(|_| group.message(&body)).collect::<anyhow::Result<_>>()?;
         let seed = if let Authors::Drawn(seed) = wanted.authors { seed } else { 0 };

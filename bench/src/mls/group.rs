@@ -9,7 +9,10 @@ use std::{
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use concordat_proto::{gateway::v1::SubmitRequest, log::v1::WelcomeRecipient};
-use group_log::group_info::without_tree;
+use group_log::{
+    group_info::without_tree,
+    roles::{self, Rights, Role, Roles},
+};
 use mls_client::limits::{LARGE_GROUP_MEMBERS, MAX_INTENT_MEMBERS};
 use openmls::prelude::{tls_codec::Deserialize, *};
 use openmls_basic_credential::SignatureKeyPair;
@@ -40,12 +43,25 @@ pub(crate) fn credential(name: &str) -> anyhow::Result<(SignatureKeyPair, Creden
 pub(crate) fn client_capabilities() -> Capabilities {
     /// Welcomes may omit the tree (docs/internals/large-groups.md).
     const FETCHES_TREES: u16 = 0xf0c2;
-    let private = [group_log::roles::EXTENSION, FETCHES_TREES].map(ExtensionType::Unknown);
+    let private = [roles::EXTENSION, FETCHES_TREES].map(ExtensionType::Unknown);
     Capabilities::builder()
         .ciphersuites(vec![SUITE])
         .extensions([ExtensionType::LastResort].into_iter().chain(private).collect())
         .proposals(vec![ProposalType::SelfRemove])
         .build()
+}
+
+/// The least that a leaf needs in a group with roles.
+fn roles_capabilities() -> Capabilities {
+    Capabilities::builder().extensions(vec![ExtensionType::Unknown(roles::EXTENSION)]).build()
+}
+
+/// The roles of a group whose founder is its admin, and whose members have every right.
+pub(super) fn founder_roles(group: &str) -> Roles {
+    let mut roles = Roles::default();
+    roles.member_rights = Rights::EVERYBODY;
+    roles.assign(name(group, 0).as_bytes(), Role::Admin);
+    roles
 }
 
 /// A KeyPackage for the member at this leaf, whose private keys go into `provider`.
@@ -54,7 +70,9 @@ pub(crate) fn key_package(
     provider: &OpenMlsRustCrypto,
 ) -> anyhow::Result<(SignatureKeyPair, KeyPackageBundle)> {
     let (signer, credential) = credential(&name("", leaf))?;
-    let bundle = KeyPackage::builder().build(SUITE, provider, &signer, credential)?;
+    let bundle = KeyPackage::builder()
+        .leaf_node_capabilities(roles_capabilities())
+        .build(SUITE, provider, &signer, credential)?;
     Ok((signer, bundle))
 }
 
@@ -115,14 +133,31 @@ impl Group {
     /// In a large group every new member of `mls-client` renews its keys, which fills the tree. Here only one member below each node of the
     /// founder's copath does. The founder's commits are then exactly as long as in a filled tree.
     pub(crate) fn found(id: &str, members: usize, path: Path) -> anyhow::Result<Self> {
-        Self::found_as(id, id.as_bytes(), members, path)
+        Self::found_as(id, id.as_bytes(), members, path, false)
     }
 
-    /// Like [`found`](Self::found), for a group id that is not text. `id` then only names the founder.
-    pub(crate) fn found_as(id: &str, group_id: &[u8], members: usize, path: Path) -> anyhow::Result<Self> {
+    /// Like [`found`](Self::found), for a group id that is not text, or for a group with roles. `id` only names the founder.
+    pub(crate) fn found_as(
+        id: &str,
+        group_id: &[u8],
+        members: usize,
+        path: Path,
+        has_roles: bool,
+    ) -> anyhow::Result<Self> {
         let provider = OpenMlsRustCrypto::default();
         let (signer, credential) = credential(&name(id, 0))?;
-        let mls = MlsGroup::builder()
+        let mut builder = MlsGroup::builder();
+        if has_roles {
+            let required =
+                RequiredCapabilitiesExtension::new(&[ExtensionType::Unknown(roles::EXTENSION)], &[], &[]);
+            let extensions = Extensions::from_vec(vec![
+                Extension::RequiredCapabilities(required),
+                Extension::Unknown(roles::EXTENSION, UnknownExtension(founder_roles(id).encode())),
+            ])?;
+            builder =
+                builder.with_capabilities(roles_capabilities()).with_group_context_extensions(extensions);
+        }
+        let mls = builder
             .with_group_id(GroupId::from_slice(group_id))
             .ciphersuite(SUITE)
             .with_wire_format_policy(path.wire_format())

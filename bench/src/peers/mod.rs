@@ -89,7 +89,8 @@ majority. `concordat-commits` and `concordat-messages` are what clients send to 
 access control. They are prepared before the first round. etcd, JetStream and the bare rows `concordat` and `concordat-gateway` take \
 opaque bytes in plaintext and check nothing. `jetstream-default` acknowledges before it syncs. `floor` is no service: what passing an \
 append on, syncing and answering takes without agreeing on anything. In the rows `*-listeners` each group has 4 listeners \
-(members that call Listen, etcd watches, JetStream consumers), and an append ends when the last of them has it.
+(members that call Listen, etcd watches, JetStream consumers), and an append ends when the last of them has it. The rows `*-messenger` add roles and \
+retention to that.
 
   bench/peers/fetch.sh                          fetch etcd and the NATS server
   bench peers --quick                           a first look
@@ -370,7 +371,7 @@ impl Run<'_> {
             progress.now(format!("round {round}: {system}, {level} in flight"));
             let row = match real {
                 Some((concordat, work)) => {
-                    self.real(concordat, work, self.supply.of(work, level)?, plan.members).await?
+                    self.real(concordat, work, self.supply.of(system, level)?, plan.members).await?
                 }
                 None => self.opaque(level).await?,
             };

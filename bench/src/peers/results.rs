@@ -75,6 +75,10 @@ fn is_baseline(other: System, ours: System) -> bool {
     match other {
         // Only commits have signatures that a gateway can check, and a message shows what the rest of the path costs.
         System::FloorCommits | System::ConcordatMessages => ours == System::ConcordatCommits,
+        // What roles and retention cost.
+        System::ConcordatCommitsListeners | System::ConcordatMessagesListeners => {
+            ours.is_messenger() && ours.work() == other.work()
+        }
         _ => !other.is_ours() && other.has_listeners() == ours.has_listeners(),
     }
 }

@@ -17,10 +17,8 @@ type ByNumber = BTreeMap<usize, Vec<Arc<Chain>>>;
 /// A chain for each client.
 #[derive(Default)]
 pub(super) struct Supply {
-    /// By level.
-    commits: ByNumber,
-    /// By level.
-    messages: ByNumber,
+    /// By system and level. Systems that do the same work share their chains.
+    chains: BTreeMap<(System, usize), Vec<Arc<Chain>>>,
     /// By members.
     pub(super) sizes: ByNumber,
     /// What `floor-commits` checks, and the length of what it appends.
@@ -31,7 +29,6 @@ impl Supply {
     /// Prepares what the systems of the plan need.
     pub(super) async fn prepare(plan: &Plan, progress: &Progress) -> anyhow::Result<Self> {
         let (chains, mut supply) = (Chains::new(Path::Real, progress), Self::default());
-        let does = |work| plan.systems.iter().any(|system| system.work() == Some(work));
         let seconds = (plan.window.warm_up + plan.window.measured).as_secs_f64();
         let each = |(alone, most): (f64, f64), level: usize| {
             let rate = most.min(alone * (level as f64).sqrt());
@@ -39,14 +36,22 @@ impl Supply {
             (all / level).max(PREPARED_EACH_MIN)
         };
         for level in plan.levels.iter().copied() {
-            if does(Work::Commits) {
-                let wanted = Wanted::commits(plan.members, each(COMMITS_PREPARED, level));
-                supply.commits.insert(level, chains.get(&format!("at-{level}"), level, wanted).await?);
-            }
-            if does(Work::Messages) || does(Work::StreamedMessages) {
-                let (messages, message_bytes) = (each(MESSAGES_PREPARED, level), plan.bytes);
-                let wanted = Wanted { messages, message_bytes, ..Wanted::commits(plan.members, 0) };
-                supply.messages.insert(level, chains.get(&format!("talk-{level}"), level, wanted).await?);
+            for system in plan.systems.iter().copied() {
+                let (name, wanted) = match system.work() {
+                    Some(Work::Commits) => {
+                        ("at", Wanted::commits(plan.members, each(COMMITS_PREPARED, level)))
+                    }
+                    Some(Work::Messages | Work::StreamedMessages) => {
+                        let (messages, message_bytes) = (each(MESSAGES_PREPARED, level), plan.bytes);
+                        ("talk", Wanted { messages, message_bytes, ..Wanted::commits(plan.members, 0) })
+                    }
+                    None => continue,
+                };
+                let has_roles = system.is_messenger();
+                let name = format!("{name}{}-{level}", if has_roles { "-roles" } else { "" });
+                supply
+                    .chains
+                    .insert((system, level), chains.get(&name, level, Wanted { has_roles, ..wanted }).await?);
             }
         }
         for members in plan.sizes.iter().copied() {
@@ -62,9 +67,8 @@ impl Supply {
         Ok(supply)
     }
 
-    /// The chains for this work at this level.
-    pub(super) fn of(&self, work: Work, level: usize) -> anyhow::Result<&[Arc<Chain>]> {
-        let all = if work == Work::Commits { &self.commits } else { &self.messages };
-        Ok(all.get(&level).context("nothing was prepared for this level")?)
+    /// The chains for this system at this level.
+    pub(super) fn of(&self, system: System, level: usize) -> anyhow::Result<&[Arc<Chain>]> {
+        Ok(self.chains.get(&(system, level)).context("nothing was prepared for this level")?)
     }
 }

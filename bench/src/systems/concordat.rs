@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     client::Client,
-    limits::{BATCH, CONNECTIONS, STREAM_QUEUE},
+    limits::{BATCH, CONNECTIONS, RETENTION_ARGS, STREAM_QUEUE},
     mls::Path,
 };
 
@@ -54,13 +54,23 @@ pub(crate) struct Concordat {
 impl Concordat {
     /// Starts three nodes, and a gateway if the work goes through one.
     pub(crate) async fn start(setup: &Setup, path: Path, gateway: bool) -> anyhow::Result<Self> {
-        Self::start_as(ClusterOptions {
+        Self::start_as(Self::options(setup, path, gateway)).await
+    }
+
+    /// The real path, with retention for all groups.
+    pub(crate) async fn start_with_retention(setup: &Setup) -> anyhow::Result<Self> {
+        let mut options = Self::options(setup, Path::Real, true);
+        options.node_args.extend(RETENTION_ARGS.map(String::from));
+        Self::start_as(options).await
+    }
+
+    fn options(setup: &Setup, path: Path, gateway: bool) -> ClusterOptions {
+        ClusterOptions {
             data_shards: setup.data_shards,
             gateways: u64::from(gateway),
             dir: Some(setup.data.clone()),
             ..path.cluster()
-        })
-        .await
+        }
     }
 
     pub(crate) async fn start_as(mut options: ClusterOptions) -> anyhow::Result<Self> {

@@ -41,6 +41,10 @@ pub(crate) enum System {
     ConcordatCommitsListeners,
     /// Like concordat-messages, until the last of 4 listening members has the message.
     ConcordatMessagesListeners,
+    /// Like concordat-commits-listeners, in groups as messengers have them: with roles and retention.
+    ConcordatCommitsMessenger,
+    /// Like concordat-messages-listeners, in such groups.
+    ConcordatMessagesMessenger,
     /// Bare: opaque bytes in plaintext, straight to the leaders of Concordat's shards.
     Concordat,
     /// Bare: the same through one gateway, which checks only their framing.
@@ -77,22 +81,32 @@ impl System {
         matches!(self, Self::Concordat | Self::ConcordatGateway)
     }
 
+    /// Whether its groups have roles and retention.
+    pub(crate) fn is_messenger(self) -> bool {
+        matches!(self, Self::ConcordatCommitsMessenger | Self::ConcordatMessagesMessenger)
+    }
+
     /// Whether an append ends only when its listeners have it.
     pub(crate) fn has_listeners(self) -> bool {
-        matches!(
-            self,
-            Self::ConcordatCommitsListeners
-                | Self::ConcordatMessagesListeners
-                | Self::EtcdListeners
-                | Self::JetstreamListeners
-        )
+        self.is_messenger()
+            || matches!(
+                self,
+                Self::ConcordatCommitsListeners
+                    | Self::ConcordatMessagesListeners
+                    | Self::EtcdListeners
+                    | Self::JetstreamListeners
+            )
     }
 
     /// What its clients submit, if that is real and has to be prepared.
     pub(crate) fn work(self) -> Option<Work> {
         match self {
-            Self::ConcordatCommits | Self::ConcordatCommitsListeners => Some(Work::Commits),
-            Self::ConcordatMessages | Self::ConcordatMessagesListeners => Some(Work::Messages),
+            Self::ConcordatCommits | Self::ConcordatCommitsListeners | Self::ConcordatCommitsMessenger => {
+                Some(Work::Commits)
+            }
+            Self::ConcordatMessages | Self::ConcordatMessagesListeners | Self::ConcordatMessagesMessenger => {
+                Some(Work::Messages)
+            }
             Self::ConcordatMessagesStream => Some(Work::StreamedMessages),
             _ => None,
         }
@@ -136,6 +150,9 @@ impl Running {
             | System::ConcordatCommitsListeners
             | System::ConcordatMessagesListeners => {
                 Self::Concordat(Box::new(Concordat::start(setup, Path::Real, true).await?))
+            }
+            System::ConcordatCommitsMessenger | System::ConcordatMessagesMessenger => {
+                Self::Concordat(Box::new(Concordat::start_with_retention(setup).await?))
             }
             System::Concordat | System::ConcordatGateway => {
                 let gateway = system == System::ConcordatGateway;

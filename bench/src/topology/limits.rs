@@ -96,3 +96,9 @@ pub(crate) const DISK_MESSAGE_BYTES: usize = 1024;
 
 /// Groups that are created, and invitations that are made, to take the median of their times.
 pub(crate) const SETUP_SAMPLES: usize = 7;
+
+/// Groups in the shard that is moved, beside those that commit meanwhile.
+pub(crate) const MOVED_GROUPS: usize = 10_000;
+
+/// The load around that move, which begins after a tenth of this time.
+pub(crate) const MOVE_LOAD: Duration = Duration::from_secs(30);

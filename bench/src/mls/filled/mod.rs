@@ -16,7 +16,7 @@ use group_log::{
     GroupId, StateId,
     group_info::without_tree,
     hash::{commit_state_id, create_state_id},
-    roles::{self, Rights, Role, Roles},
+    roles,
 };
 use mls_client::demls::limits::EPOCH_EXTENSION;
 use openmls_basic_credential::SignatureKeyPair;
@@ -43,6 +43,8 @@ pub(crate) enum Kind {
     MlsRoles,
     /// An `mls` group in a cluster with retention.
     MlsRetention,
+    /// An `mls` group with roles in a cluster with retention.
+    MlsRolesRetention,
     /// A `demls` group without roles.
     Demls,
 }
@@ -174,10 +176,8 @@ impl Filled {
 
     fn context(&self) -> Vec<u8> {
         let mut extensions = Vec::new();
-        if self.kind == Kind::MlsRoles {
-            let mut roles = Roles::default();
-            roles.member_rights = Rights::EVERYBODY;
-            roles.assign(name(&self.id, 0).as_bytes(), Role::Admin);
+        if matches!(self.kind, Kind::MlsRoles | Kind::MlsRolesRetention) {
+            let roles = super::group::founder_roles(&self.id);
             let required = vectors(&[&roles::EXTENSION.to_be_bytes(), &[], &[]]);
             put_extension(&mut extensions, REQUIRED_CAPABILITIES, &required);
             put_extension(&mut extensions, roles::EXTENSION, &roles.encode());

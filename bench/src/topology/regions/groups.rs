@@ -2,6 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
+use concordat_proto::catalogue::RANDOM_ID_BYTES;
 use futures::{StreamExt, TryStreamExt, stream};
 use testbed::wait::until;
 use tokio_util::task::AbortOnDropHandle;
@@ -26,6 +28,8 @@ pub(super) struct Stage<'a> {
     pub(super) plan: &'a Plan,
     pub(super) chains: &'a Chains<'a>,
     pub(super) progress: &'a Progress,
+    /// New groups are created in the shard of this group id, instead of where their gateway places them.
+    pub(super) beside: Option<Bytes>,
 }
 
 /// Where the members of a group are, as indexes of the world's clients.
@@ -46,7 +50,24 @@ impl Members {
     }
 }
 
-impl Stage<'_> {
+impl<'a> Stage<'a> {
+    pub(super) fn new(
+        world: &'a World,
+        plan: &'a Plan,
+        chains: &'a Chains<'a>,
+        progress: &'a Progress,
+    ) -> Self {
+        Self { world, plan, chains, progress, beside: None }
+    }
+
+    /// An id for a group that is created at `home`.
+    pub(super) async fn new_id(&self, home: usize) -> anyhow::Result<Bytes> {
+        match self.beside.as_ref().and_then(|id| id.get(RANDOM_ID_BYTES..)) {
+            Some(tag) => Ok([&rand::random::<[u8; RANDOM_ID_BYTES]>(), tag].concat().into()),
+            None => self.world.clients[home].new_group_id().await,
+        }
+    }
+
     /// Creates `count` groups with ids from `NewGroupId`, as clients do. The group `n` is created at `home_of(n)`.
     pub(super) async fn create(
         &self,
@@ -56,7 +77,7 @@ impl Stage<'_> {
         wanted: Wanted,
     ) -> anyhow::Result<Vec<Arc<Chain>>> {
         let creator = |group: usize| &self.world.clients[home_of(group)];
-        let ids = stream::iter(0..count).map(|group| creator(group).new_group_id());
+        let ids = stream::iter(0..count).map(|group| self.new_id(home_of(group)));
         let ids: Vec<_> = ids.buffered(SET_UP_AT_ONCE).try_collect().await?;
         let chains = self.chains.build_with_ids(name, 0..count, &ids, wanted).await?;
         let created = stream::iter(0..count).map(|group| creator(group).create(&chains[group]));

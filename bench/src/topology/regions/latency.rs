@@ -50,13 +50,17 @@ pub(super) async fn homes(stage: &Stage<'_>, time: Duration) -> anyhow::Result<V
             once(stage, &format!("far-{home}"), Members { home, senders, readers: all.clone() }).await?;
         let p50 = |site: &usize| median_ms(&if *site == home { &local } else { &far }.latencies(*site));
         let idle = before.and(&after);
+        let idle_kb = idle.far_bytes / idle.seconds / 1e3;
         homes.push(Home {
             p50_ms: all.iter().map(p50).collect(),
             far_bytes: local.far_bytes(&idle),
             far_bytes_noise: (local.far_bytes(&before) - local.far_bytes(&after)).abs(),
             idle,
         });
-        stage.progress.done(&format!("{label}: p50 by sender {:.1?} ms", homes[home].p50_ms));
+        stage.progress.done(&format!(
+            "{label}: p50 by sender {:.1?} ms, idle traffic {idle_kb:.0} kB/s",
+            homes[home].p50_ms
+        ));
     }
     Ok(homes)
 }

@@ -5,6 +5,7 @@ mod cut;
 mod groups;
 mod latency;
 mod map;
+mod moving;
 mod results;
 mod setup;
 mod sharing;
@@ -37,8 +38,8 @@ use crate::{
 
 pub(super) const NAME: &str = "regions";
 
-/// Steps of the progress bar beside the two for each region: `metro` twice, the start, setting up groups, processors, disks and the cut.
-const STEPS: usize = 7;
+/// Steps of the progress bar beside the two for each region: `metro` twice, the start, setting up groups, processors, disks, the cut and the move.
+const STEPS: usize = 8;
 
 /// Measures and reports. The plan's topologies are the one between the regions and the one within each.
 pub(super) async fn run(plan: &Plan, out: &Path) -> anyhow::Result<()> {
@@ -79,14 +80,14 @@ async fn measure<'a>(map: &'a Map<'a>, plan: &Plan, progress: &Progress) -> anyh
         progress.now("metro");
         let measured = within(&plan.data, "metro-", async |dir| {
             let world = &World::start(Design::Consensus, map.metro, dir, plan).await?;
-            latency::metro(&Stage { world, plan, chains, progress }).await
+            latency::metro(&Stage::new(world, plan, chains, progress)).await
         });
         measured.await.context("on metro")
     };
     progress.now("planet: starting the processes");
     let without = within(&plan.data, "planet-", async |dir| {
         let world = &start::without_regions(map, dir, plan).await?;
-        latency::homes(&Stage { world, plan, chains, progress }, plan.time / 2).await
+        latency::homes(&Stage::new(world, plan, chains, progress), plan.time / 2).await
     });
     let without = without.await.context("on planet")?;
     // On both sides of what is compared with it, because the speed of a machine drifts.
@@ -95,7 +96,7 @@ async fn measure<'a>(map: &'a Map<'a>, plan: &Plan, progress: &Progress) -> anyh
     let with = within(&plan.data, "regions-", async |dir| {
         let world = &start::with_regions(map, dir, plan).await?;
         progress.done("regions: all processes run");
-        with_regions(&Stage { world, plan, chains, progress }, map).await
+        with_regions(&Stage::new(world, plan, chains, progress), map).await
     });
     let with = with.await.context("on regions")?;
     Ok(Results { map, metro: [before, metro().await?], without, with })
@@ -110,10 +111,13 @@ async fn with_regions(stage: &Stage<'_>, map: &Map<'_>) -> anyhow::Result<WithRe
         setups.push(host.measure().await?);
         create_with_own_id_ms.push(host.create_with_own_id_ms().await?);
     }
-    stage.progress.done("regions: creating groups and inviting");
+    let invitations: Vec<f64> = setups.iter().map(|setup| setup.invite_ms).collect();
+    stage.progress.done(&format!("regions: an invitation takes {invitations:.0?} ms"));
     let (cpu, disk) = (sharing::cpu(stage).await?, sharing::disk(stage).await?);
     let cut = cut::run(stage, map).await?;
     let host = last.context("there is no region")?;
     let setup_in_cut = host.measure().await.context("in the region that is cut off")?;
-    Ok(WithRegions { homes, cpu, disk, setups, create_with_own_id_ms, cut, setup_in_cut })
+    stage.world.cluster.heal();
+    let moved = moving::run(stage, map).await.context("moving a shard")?;
+    Ok(WithRegions { homes, cpu, disk, setups, create_with_own_id_ms, cut, setup_in_cut, moved })
 }

@@ -6,12 +6,16 @@ use super::{
     cut::During,
     latency::{Home, Metro},
     map::Map,
+    moving::Moved,
     setup::Setup,
     sharing::Shared,
     sheet::Sheet,
     usage::Usage,
 };
-use crate::page::{Line, timeline};
+use crate::{
+    page::{Line, timeline},
+    topology::limits::MOVED_GROUPS,
+};
 
 /// What was measured on the cluster with regions. Lists have an item for each region.
 #[derive(Debug, Default)]
@@ -24,6 +28,8 @@ pub(super) struct WithRegions {
     pub(super) cut: Vec<During>,
     /// In the region that is cut off.
     pub(super) setup_in_cut: Setup,
+    /// Out of the first region.
+    pub(super) moved: Moved,
 }
 
 /// One run.
@@ -72,6 +78,15 @@ impl Results<'_> {
         sheet.add(&format!("{cut} invite (ms)"), 1, |home| {
             (home == away).then_some(with.setup_in_cut.invite_ms)
         });
+        for (what, digits, value) in [
+            ("duration (s)", 1, with.moved.seconds),
+            ("commits", 0, with.moved.commits as f64),
+            ("failed attempts", 0, with.moved.failed as f64),
+            ("slowest commit (ms)", 1, with.moved.slowest_ms),
+        ] {
+            let measure = format!("{MOVED_GROUPS} groups move to {}: {what}", self.title(1));
+            sheet.add(&measure, digits, |home| (home == 0).then_some(value));
+        }
         sheet.add("Create a group (ms)", 1, |home| with.setups[home].create_ms);
         sheet.add("Create a group with an id of the client's own (ms)", 1, |home| {
             with.create_with_own_id_ms[home]
