@@ -92,6 +92,8 @@ struct State {
     links: BTreeMap<(u32, u32), Way>,
     usual: Way,
     cut: BTreeSet<(Party, Party)>,
+    /// The connections that the first party dials to the second carry nothing.
+    cut_dials: BTreeSet<(Party, Party)>,
     lines: Vec<Line>,
     /// In which second one party dialed another one last, and how often.
     knocks: BTreeMap<(Party, Party), (u64, u32)>,
@@ -188,6 +190,7 @@ impl Wire {
             links: BTreeMap::new(),
             usual,
             cut: BTreeSet::new(),
+            cut_dials: BTreeSet::new(),
             lines: Vec::new(),
             knocks: BTreeMap::new(),
             standing: BTreeMap::new(),
@@ -235,6 +238,12 @@ impl Wire {
         self.change(|state| _ = state.cut.insert((from, to)));
     }
 
+    /// The connections that one party dials to another carry nothing any more, as after a wrong firewall rule. Those that the other dials
+    /// work. [`mend_all`](Self::mend_all) ends that.
+    pub fn cut_dials(&self, from: Party, to: Party) {
+        self.change(|state| _ = state.cut_dials.insert((from, to)));
+    }
+
     /// Everything gets there again.
     pub fn mend(&self, from: Party, to: Party) {
         self.change(|state| {
@@ -258,6 +267,10 @@ impl Wire {
     pub fn mend_all(&self) {
         let cut = self.change(|state| {
             state.ways.clear();
+            for (from, to) in std::mem::take(&mut state.cut_dials) {
+                state.resume(from, to);
+                state.resume(to, from);
+            }
             state.cut.clone()
         });
         cut.into_iter().for_each(|(from, to)| self.mend(from, to));
@@ -431,7 +444,8 @@ impl State {
         let Some((from, to, life)) = self.pipes.get(&id).map(|pipe| (pipe.from, pipe.to, pipe.life)) else {
             return;
         };
-        if !self.gets_there(from, to) {
+        let dialed = if id.is_multiple_of(2) { (from, to) } else { (to, from) };
+        if !self.gets_there(from, to) || self.cut_dials.contains(&dialed) {
             return;
         }
         if self.standing.get(&to) != Some(&Standing::Runs(life)) {
@@ -463,7 +477,10 @@ impl State {
         if knock.told.is_closed() {
             return;
         }
-        if !self.gets_there(knock.from, to) || !self.gets_there(to, knock.from) {
+        if !self.gets_there(knock.from, to)
+            || !self.gets_there(to, knock.from)
+            || self.cut_dials.contains(&(knock.from, to))
+        {
             return self.schedule(machine::now() + KNOCK_AGAIN, Event::Knock(knock));
         }
         let Knock { from, life, address, told } = knock;

@@ -38,7 +38,7 @@ enum {
   /* ... and so are so many looks of one thread for events that it does not wait for: a runtime looks after every 61 tasks. */
   LOOKS_AT_ONCE = 2000,
   /* A run ends within this time, in seconds: of the processor, and of the clock on the wall. */
-  PROCESSOR_TIME = 100,
+  PROCESSOR_TIME = 200,
   WALL_TIME = 600,
   /* One in so many threads that wake another one lets others go first. */
   INTERRUPTED_ONE_IN = 8,

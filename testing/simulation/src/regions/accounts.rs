@@ -4,9 +4,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use concordat_proto::gateway::v1::{ClaimKeyPackageRequest, GetHeadRequest, RevokeDeviceRequest};
+use concordat_proto::gateway::v1::{
+    ClaimKeyPackageRequest, GetHeadRequest, ListDevicesRequest, RevokeDeviceRequest,
+};
 use futures::future::try_join_all;
-use mls_client::{Client, GroupId, Transport};
+use mls_client::{Client, ClientId, GroupId, Transport};
 use parking_lot::Mutex;
 use testbed::wait::{eventually, until};
 use tokio::time::{Instant, sleep};
@@ -16,15 +18,18 @@ use super::{
     calls::{Gateway, PAUSE, call, granted, settled},
 };
 
-/// Devices that are revoked: before the cut, during the cut, after a cell's backup, and while a cell is lost.
-pub(super) const DOOMED: [&str; 4] =
-    ["rob;device=first", "rob;device=second", "rob;device=third", "rob;device=fourth"];
+/// Devices that are revoked: before the cut, during the cut, after a cell's backup, while a cell is lost, and in a one-way cut.
+pub(super) const DOOMED: [&str; 5] =
+    ["rob;device=first", "rob;device=second", "rob;device=third", "rob;device=fourth", "rob;device=fifth"];
 /// The device that revokes them.
 const KEEPER: &str = "rob;device=kept";
 /// The client whose KeyPackages are claimed.
 const POPULAR: &str = "kim";
 /// More than are claimed while the directory is reachable, so that some are left in every copy.
 const ONE_TIME_KEY_PACKAGES: u32 = 16;
+
+/// Less than the shortest round trip between two regions.
+const LOCAL_CALL_WITHIN: Duration = Duration::from_millis(15);
 
 /// Registered devices, which do nothing by themselves.
 pub(super) struct Devices {
@@ -125,6 +130,33 @@ impl Story {
         let is_new = claimed.last_resort || devices.claimed.lock().insert(claimed.key_package_ref);
         ensure!(is_new, "{at} hands out a one-time KeyPackage that another claim has got");
         Ok(!claimed.last_resort)
+    }
+
+    /// An inviter lists devices within its region, but a person whom the region's copy lacks is looked up in the directory.
+    pub(super) async fn lists_devices_nearby(&self) -> anyhow::Result<()> {
+        let region = self.plan.added[self.draw(2) as usize];
+        let inviter = self.gateway(region).transport(&ClientId::new("inviter".to_owned())?)?;
+        let list = async |person: &'static str| {
+            let request = ListDevicesRequest { people: vec![person.into()], allow_stale: true };
+            anyhow::Ok(granted("ListDevices", || inviter.list_devices(request.clone())).await?.client_ids)
+        };
+        // The first call connects.
+        list("rob").await?;
+        let begun = Instant::now();
+        ensure!(list("rob").await?.contains(&Bytes::from(KEEPER)), "{region} does not list a device");
+        ensure!(begun.elapsed() < LOCAL_CALL_WITHIN, "{region} lists devices in {:?}", begun.elapsed());
+
+        self.cut_entries_to(region);
+        self.gateway(Region::MAIN).client("new;device=1", 1)?.publish_key_packages().await?;
+        let (listed, ()) = tokio::join!(list("new"), async {
+            sleep(PAUSE).await;
+            self.mend();
+        });
+        ensure!(
+            listed? == [Bytes::from("new;device=1")],
+            "{region} takes a person who has just signed up for unknown"
+        );
+        Ok(())
     }
 
     /// While the directory is reachable, claims in every region get one-time KeyPackages.

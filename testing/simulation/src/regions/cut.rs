@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A region serves its clients within this time after it was cut off or restarted.
-const SERVED_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const SERVED_WITHIN: Duration = Duration::from_secs(10);
 /// Groups of other regions on one stream: several times as many as a gateway opens at once.
 const FAR_GROUPS: usize = 200;
 /// The number of a region's second gateway is so much higher.

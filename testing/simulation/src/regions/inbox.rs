@@ -92,38 +92,57 @@ impl Story {
 
     /// Every gateway lists all groups.
     pub(super) async fn lists_are_whole(&self) -> anyhow::Result<()> {
-        let list = async |at| {
-            let expected = self.groups();
-            is_whole(at, &granted("ListGroups", || self.list(at)).await?, &expected)
-        };
-        try_join_all(Region::ALL.map(list)).await.map(drop)
+        let groups = self.groups();
+        try_join_all(Region::ALL.map(|at| self.lists(at, &groups))).await.map(drop)
+    }
+
+    /// A gateway lists these groups to a caller that takes no partial list.
+    pub(super) async fn lists(&self, at: Region, expected: &[GroupId]) -> anyhow::Result<()> {
+        is_whole(at, &granted("ListGroups", || self.list(at, false)).await?.groups, expected)
+    }
+
+    /// A partial list has the groups of all other regions, and names the cell that it lacks.
+    pub(super) async fn lists_all_but(&self, at: Region, away: Region) -> anyhow::Result<()> {
+        let expected: Vec<_> = away.others().flat_map(|region| self.loads[region.index()].groups()).collect();
+        let Listed { groups, missing_cells } = granted("ListGroups", || self.list(at, true)).await?;
+        ensure!(missing_cells == [away.cell()].into(), "a list without {away} lacks {missing_cells:?}");
+        is_whole(at, &groups, &expected)
     }
 
     /// A gateway that cannot list all groups says so.
     pub(super) async fn lists_are_whole_or_fail(&self) -> anyhow::Result<()> {
         let list = async |at| {
             let expected = self.groups();
-            match self.list(at).await {
+            match self.list(at, false).await {
                 Err(error) if error.is_temporary() => Ok(()),
-                listed => is_whole(at, &listed?, &expected),
+                listed => is_whole(at, &listed?.groups, &expected),
             }
         };
         try_join_all(Region::ALL.map(list)).await.map(drop)
     }
 
-    async fn list(&self, at: Region) -> Result<Vec<Bytes>, CallError> {
+    async fn list(&self, at: Region, allow_partial: bool) -> Result<Listed, CallError> {
         // Small pages, so that some end within a cell and some between two.
-        let (mut listed, mut page_token, max_groups) = (Vec::new(), Bytes::new(), 1 + self.draw(8) as u32);
+        let (mut listed, mut page_token, max_groups) =
+            (Listed::default(), Bytes::new(), 1 + self.draw(8) as u32);
         loop {
-            let request = ListGroupsRequest { page_token, max_groups, allow_partial: false };
+            let request = ListGroupsRequest { page_token, max_groups, allow_partial };
             let page = call!(self.gateway(at), INVITEE, list_groups, request).await?;
-            listed.extend(page.groups.into_iter().map(|group| group.group_id));
+            listed.groups.extend(page.groups.into_iter().map(|group| group.group_id));
+            listed.missing_cells.extend(page.missing_cells);
             page_token = page.next_page_token;
             if page_token.is_empty() {
                 return Ok(listed);
             }
         }
     }
+}
+
+/// All pages of one list.
+#[derive(Default)]
+struct Listed {
+    groups: Vec<Bytes>,
+    missing_cells: BTreeSet<String>,
 }
 
 fn is_whole(at: Region, listed: &[Bytes], expected: &[GroupId]) -> anyhow::Result<()> {

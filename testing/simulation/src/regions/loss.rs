@@ -45,7 +45,7 @@ impl Story {
             }
             self.lists_are_whole_or_fail().await
         };
-        tokio::try_join!(self.give_up(region), others_go_on).context("while a cell is lost")?;
+        tokio::try_join!(self.give_up(region, false), others_go_on).context("while a cell is lost")?;
 
         self.act(&format!("{region} is restored"));
         let restored = async {
@@ -55,7 +55,7 @@ impl Story {
             self.loads[region.index()].resume(&logs, self.draw(u64::MAX));
             self.copies_follow_the_log(region, &diary).await?;
             self.begin_group(region, region, self.new_id(region, region).await?).await?;
-            try_join_all(devices.doomed[2..].iter().map(|device| self.is_forgotten(device))).await.map(drop)
+            try_join_all(devices.doomed[2..4].iter().map(|device| self.is_forgotten(device))).await.map(drop)
         };
         restored.await.context("after the restore of a cell")
     }

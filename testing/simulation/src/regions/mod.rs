@@ -1,10 +1,11 @@
-//! A cluster that grows to three regions, is cut apart, loses a cell and retires one, while clients work at every gateway.
+//! A cluster that grows to three regions, is cut apart, has a bad day, loses a cell and retires one, while clients work at every gateway.
 //!
-//! Every seed goes through the same acts, so that it checks every invariant: [`growth`], [`cut`], [`loss`] and [`moves`]. [`plan`] draws who is
-//! affected. [`load`], [`groups`], [`inbox`] and [`accounts`] play the clients, [`operator`] makes the administrative calls, and
-//! [`placement`] looks into the nodes.
+//! After the [`growth`], an odd seed goes on with a [`bad_day`] and [`moves`], and an even one with a [`cut`] and a [`loss`]. So any two
+//! consecutive seeds check every invariant. [`plan`] draws who is affected. [`load`], [`groups`], [`inbox`] and [`accounts`] play the
+//! clients, [`operator`] makes the administrative calls, and [`placement`] looks into the nodes.
 
 mod accounts;
+mod bad_day;
 mod calls;
 mod cut;
 mod groups;
@@ -105,10 +106,16 @@ pub async fn run(seed: u64) -> anyhow::Result<Outcome> {
     }
     story.add_shards_while_a_node_is_down().await.context("adding shards while a node is down")?;
     story.race_for_ids().await.context("racing for ids")?;
-    let read = story.cut_and_heal(&devices).await?;
-    story.replace_a_disk().await.context("replacing a disk")?;
-    story.lose_and_restore(&devices).await?;
-    story.move_and_retire().await?;
+    let mut read = 0;
+    if story.plan.has_bad_day {
+        story.lists_devices_nearby().await.context("listing devices")?;
+        story.have_a_bad_day(&devices).await?;
+        story.move_and_retire().await?;
+    } else {
+        read = story.cut_and_heal(&devices).await?;
+        story.replace_a_disk().await.context("replacing a disk")?;
+        story.lose_and_restore(&devices).await?;
+    }
 
     story.act("the end");
     story.settle().await.context("at the end")?;
@@ -116,8 +123,12 @@ pub async fn run(seed: u64) -> anyhow::Result<Outcome> {
     for region in Region::ALL {
         entries += story.check_history(region).await?.values().map(Vec::len).sum::<usize>();
     }
+    let nodes = story.world.node_ids().len();
+    if story.plan.has_bad_day {
+        story.lose_for_good().await.context("after the loss of a cell without a backup")?;
+    }
     Ok(Outcome {
-        nodes: story.world.node_ids().len(),
+        nodes,
         shards: story.catalogue()?.data_shards(),
         groups: story.groups().len(),
         entries,

@@ -48,7 +48,7 @@ impl Story {
         }
 
         self.act(&format!("{from} is retired"));
-        self.retire(from).await?;
+        self.retire(from, Vec::new()).await?;
         self.world.nodes_in(from.name()).into_iter().try_for_each(|node| self.world.lose_node(node))?;
         self.begin_group(from, to, self.new_id(from, to).await?).await.map(drop)
     }

@@ -61,11 +61,17 @@ impl Story {
         }
     }
 
-    pub(super) async fn give_up(&self, region: Region) -> anyhow::Result<()> {
-        let request = GiveUpCellRequest { cell: region.cell(), without_backup: false };
+    pub(super) async fn give_up(&self, region: Region, without_backup: bool) -> anyhow::Result<()> {
+        let request = GiveUpCellRequest { cell: region.cell(), without_backup };
         let give_up = async |mut admin: AdminClient<Channel>| admin.give_up_cell(request.clone()).await;
         self.administer("give up the cell", &Region::ALL, &give_up).await?;
         self.administer("give up the cell again", &Region::ALL, &give_up).await.map(drop)
+    }
+
+    /// Asks one node once.
+    pub(super) async fn try_to_give_up(&self, region: Region, node: u64) -> Result<(), Status> {
+        let request = GiveUpCellRequest { cell: region.cell(), without_backup: false };
+        self.admin(node).give_up_cell(request).await.map(drop)
     }
 
     /// Returns when the move is in the catalogue.
@@ -88,8 +94,8 @@ impl Story {
         self.administer("turn a move back", &Region::ALL, &turn).await
     }
 
-    pub(super) async fn retire(&self, region: Region) -> anyhow::Result<()> {
-        let request = RetireCellRequest { cell: region.cell(), lost_shards: Vec::new() };
+    pub(super) async fn retire(&self, region: Region, lost_shards: Vec<u32>) -> anyhow::Result<()> {
+        let request = RetireCellRequest { cell: region.cell(), lost_shards };
         let retire = async |mut admin: AdminClient<Channel>| admin.retire_cell(request.clone()).await;
         self.administer("retire the cell", &Region::ALL, &retire).await?;
         self.administer("retire the cell again", &[Region::MAIN], &retire).await.map(drop)

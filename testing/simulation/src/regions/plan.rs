@@ -1,4 +1,4 @@
-//! What a seed decides about a story with regions. Every story has the same acts.
+//! What a seed decides about a story with regions.
 
 use std::{fmt, time::Duration};
 
@@ -55,6 +55,8 @@ impl fmt::Debug for Region {
 pub(super) struct Plan {
     /// The size of each cell.
     nodes: [u64; 3],
+    /// Which of the two sequences of acts follows the growth.
+    pub has_bad_day: bool,
     /// Data shards at the bootstrap.
     pub first_shards: u32,
     /// The order in which regions are added.
@@ -88,13 +90,14 @@ impl Plan {
         let nodes = Region::ALL.map(|region| if region == large || rng.random_ratio(1, 4) { 3 } else { 1 });
         Self {
             nodes,
+            has_bad_day: !seed.is_multiple_of(2),
             first_shards: rng.random_range(1..=2),
             added,
             large,
             repaired: if nodes[0] == 3 && rng.random() { Region::MAIN } else { large },
             cut,
             cuts_all: rng.random_ratio(1, 4),
-            fails_at_once: seed.is_multiple_of(2),
+            fails_at_once: !seed.is_multiple_of(4),
             lost,
             kind: if rng.random() { GroupKind::Mls } else { GroupKind::Demls },
             talk: Region::ALL[rng.random_range(0..3)],

@@ -39,6 +39,11 @@ impl World {
         Ok(())
     }
 
+    /// The connections that one node dials to another carry nothing any more.
+    pub fn cut_dials(&self, from: u64, to: u64) {
+        self.wire.cut_dials(node_party(from), node_party(to));
+    }
+
     /// Ends a gateway for good.
     pub fn remove_gateway(&self, number: u64) -> io::Result<()> {
         self.end_gateway(number, End::DiskLost)?;
