@@ -47,11 +47,13 @@ pub(crate) const KEPT_INVITATIONS: u32 = 11;
 /// A reported proposal to leave does not end a stay that began after its epoch.
 pub(crate) const STALE_PROPOSALS: u32 = 11;
 /// Shards move between cells, and cells can be retired. An older node would drop these fields of the catalogue.
-pub(crate) const MOVES: u32 = 11;
+pub(crate) const MOVES: u32 = 12;
 /// The node serves `Peers.Repeat`. No replicated rule depends on that, so it is used with each peer that reports this level.
-pub(crate) const REPEATS: u32 = 11;
+pub(crate) const REPEATS: u32 = 12;
 /// Retention of an MLS group passes the newest checkpoint, and keeps only the commits that rebuild a ratchet tree.
-pub(crate) const SPARED_COMMITS: u32 = 11;
+pub(crate) const SPARED_COMMITS: u32 = 12;
+/// A participant keeps the answers to earlier invitations.
+pub(crate) const EARLIER_ANSWERS: u32 = 12;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

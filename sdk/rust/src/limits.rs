@@ -70,8 +70,11 @@ pub const MAX_TOTAL_BYTES: u64 = 4 * MAX_GROUP_BYTES;
 /// Maximum bytes of one group's messages that no timeline shows.
 pub(crate) const MAX_HIDDEN_BYTES: u64 = 32 << 20;
 
-/// Maximum bytes of the messages of all unanswered invitations together.
+/// Maximum bytes of the messages of all unanswered invitations together. Their MLS states may take as much again.
 pub const MAX_INVITATION_BYTES: u64 = 8 << 20;
+
+/// An unanswered invitation keeps an MLS state of up to this size, even if the others have reached the limit.
+pub(crate) const SMALL_STATE_BYTES: u64 = 64 << 10;
 
 /// Late messages of one group that are remembered, so that their resends get the right position and are shown once.
 pub(crate) const MAX_LATE_MESSAGES: u64 = 2 * MAX_STORED_MESSAGES;

@@ -21,7 +21,7 @@ use super::{
     rows::{RecordRow, decode_number},
 };
 use crate::{
-    feature_level::{KEPT_INVITATIONS, MEMBERSHIP},
+    feature_level::{EARLIER_ANSWERS, KEPT_INVITATIONS, MEMBERSHIP},
     storage::error::StorageError,
 };
 
@@ -87,6 +87,9 @@ pub(super) fn enter(
     if let Some(mut entered) = Participant::enter(before.as_ref(), &person, author, seq, at_ms) {
         if author.person() == person && batch.rules()? < KEPT_INVITATIONS {
             entered.unanswered = None;
+        }
+        if !entered.earlier.is_empty() && batch.rules()? < EARLIER_ANSWERS {
+            entered.earlier.clear();
         }
         put(batch, group, person.as_bytes(), &entered, origin);
     }
@@ -162,6 +165,13 @@ impl ShardReader {
                         participation: log::Participation::from(participant.departure).into(),
                         since_seq: participant.since_seq,
                         unanswered_inviter: participant.unanswered.map_or(Bytes::new(), |id| id.to_bytes()),
+                        earlier: (participant.earlier.iter())
+                            .map(|of| log::EarlierAnswer {
+                                since_seq: of.since_seq,
+                                until_seq: of.until_seq,
+                                is_accepted: of.is_accepted,
+                            })
+                            .collect(),
                     });
                 }
                 Ok(groups.len() < max)

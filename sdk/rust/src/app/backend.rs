@@ -79,7 +79,7 @@ impl Backend for GroupId {
         // Only a member has the state that holds them.
         state.roles = client.roles(id).ok().flatten().map(Into::into);
         state.inviter = client.inviter(id)?.map(|inviter| name(&inviter));
-        state.is_invitation = state.is_unaccepted && view.status == Status::Active && !view.leaving;
+        state.is_invitation = state.is_unaccepted && client.driver(id).awaits_answer()?;
         state.authenticator = view.epoch_authenticator.into();
         state.key_changes = client.notices_with_seq(id)?.into_iter().filter_map(key_change).collect();
         Ok(())

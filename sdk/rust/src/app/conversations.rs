@@ -205,10 +205,13 @@ impl App {
     fn head(&self, db: &Connection, id: &GroupId) -> Result<Option<Head>, StoreError> {
         let Some(record) = groups::read_record(db, id)? else { return Ok(None) };
         let is_unaccepted = record.unconfirmed && self.0.settings.invitations != Invitations::Accept;
-        let is_declined =
-            is_unaccepted && intents::read(db, Some(id))?.iter().any(|intent| intent.action == Action::Leave);
-        let (kind, status) =
-            (record.kind().into(), if is_declined { GroupStatus::Left } else { (&record.status).into() });
+        let is_declined = is_unaccepted
+            && (record.is_declined
+                || intents::read(db, Some(id))?.iter().any(|intent| intent.action == Action::Leave));
+        let (kind, status) = (
+            record.kind().into(),
+            if is_declined { GroupStatus::Left } else { (&record.shown_status()).into() },
+        );
         let name =
             Base::new(id.clone(), record, outbox::read(db, &id.into())?).shown_name().map(|name| name.text);
         Ok(Some(Head { kind, status, name, is_unaccepted }))

@@ -9,7 +9,7 @@ use group_log::person::person_of;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    conversations, effects,
+    GroupRecord, conversations, effects, groups,
     rows::{self, Rows},
     search,
     timeline::{clamp, count_erasure},
@@ -17,7 +17,7 @@ use super::{
 use crate::{
     limits::{
         MAX_ACTION_BYTES, MAX_GROUP_BYTES, MAX_HIDDEN_BYTES, MAX_INVITATION_BYTES, MAX_STORED_MESSAGES,
-        MAX_TOTAL_BYTES, TRIM_INTERVAL,
+        MAX_TOTAL_BYTES, SMALL_STATE_BYTES, TRIM_INTERVAL,
     },
     model::{
         AnyGroupId, StoreError,
@@ -101,6 +101,25 @@ pub(super) fn is_edit_over_limit(
     )?;
     let size = clamp(bytes(db, group)? + added as u64);
     Ok(added > MAX_ACTION_BYTES && query.exists(params![group.key(), size, clamp(MAX_INVITATION_BYTES)])?)
+}
+
+/// Whether the MLS state of a group takes the unanswered invitations over their limit. A small state is always kept, so that a stranger
+/// who uses up the limit does not affect most other invitations.
+pub(crate) fn is_state_over_limit(db: &Connection, group: &AnyGroupId) -> Result<bool, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT (SELECT total(length(value)) FROM namespaces JOIN key_values ON namespace = id WHERE group_id = ?1)
+              + (SELECT total(length(value)) FROM namespaces JOIN epoch_secrets ON namespace = id WHERE group_id = ?1)
+              + (SELECT total(length(body)) FROM demls_records WHERE group_id = ?1)
+              + (SELECT total(coalesce(length(body), 0) + 256) FROM branch_entries WHERE group_id = ?1)",
+    )?;
+    let mut size = |group: &AnyGroupId| {
+        query.query_row([group.key()], |row| row.get::<_, f64>(0)).map(|size| size as u64)
+    };
+    if size(group)? <= SMALL_STATE_BYTES {
+        return Ok(false);
+    }
+    let sizes = conversations::invitations(db)?.into_iter().map(|group| size(&group));
+    Ok(sizes.sum::<Result<u64, _>>()? > MAX_INVITATION_BYTES)
 }
 
 /// Counts what an import has added since the group had `before` bytes as history, and not for an invitation that waits.
@@ -227,7 +246,15 @@ fn delete(
 /// Sets whether invitations wait for the user's answer. Only then are their messages limited: other apps may never confirm a group.
 pub(crate) fn set_asks(db: &Connection, asks: bool) -> Result<(), StoreError> {
     if !asks && db.prepare("SELECT 1 FROM identity WHERE asks")?.exists([])? {
-        conversations::invitations(db)?.iter().try_for_each(|group| search::admit(db, group))?;
+        for group in conversations::invitations(db)? {
+            search::admit(db, &group)?;
+            if let AnyGroupId::Logged(id) = &group
+                && let Some(mut record) = groups::read_record(db, id)?.filter(GroupRecord::is_dormant)
+            {
+                record.has_dropped_state = false;
+                groups::write_record(db, id, &record)?;
+            }
+        }
     }
     db.execute("UPDATE identity SET asks = ?1 WHERE asks != ?1", [asks])?;
     Ok(())

@@ -157,7 +157,7 @@ pub(crate) fn begin_stay(db: &Connection, group: &AnyGroupId) -> Result<(), Stor
 }
 
 /// The groups whose invitations the user has not accepted.
-pub(super) fn invitations(db: &Connection) -> Result<Vec<AnyGroupId>, StoreError> {
+pub(crate) fn invitations(db: &Connection) -> Result<Vec<AnyGroupId>, StoreError> {
     groups(db, "is_invitation", [])
 }
 

@@ -88,6 +88,12 @@ pub struct GroupRecord {
     /// This client was added by a Welcome, and its user has neither accepted that nor spoken in the group.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) unconfirmed: bool,
+    /// The user has declined the invitation, here or on another device. What arrives until the removal is deleted.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) is_declined: bool,
+    /// The MLS state of the invitation was too large to keep. See [`GroupRecord::is_dormant`].
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) has_dropped_state: bool,
     /// The last entry of this client's previous stay in the group, or 0. What the service says about that stay is out of date.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) last_stay_end: u64,
@@ -362,6 +368,8 @@ impl GroupRecord {
             resync: None,
             proposals_refused_in: None,
             unconfirmed: false,
+            is_declined: false,
+            has_dropped_state: false,
             last_stay_end: 0,
             inviter: None,
             provenance: None,
@@ -460,12 +468,23 @@ impl GroupRecord {
         }
     }
 
-    /// The Welcome that has let this client in, while that has happened on a branch only.
+    /// Whether this is an invitation without an MLS state. The client does not read the group, and joins by an external commit once the
+    /// user acts in it.
+    pub(crate) fn is_dormant(&self) -> bool {
+        self.has_dropped_state && self.unconfirmed && self.status == Status::Joining
+    }
+
+    /// The status for the user. The leaf of a dormant invitation is still in the group.
+    pub(crate) fn shown_status(&self) -> Status {
+        if self.is_dormant() { Status::Active } else { self.status.clone() }
+    }
+
     /// Whether this client's stay in the group is over, so that only a new invitation or join begins another.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(self.status, Status::Left(_) | Status::Closed) && !self.moves_to_new_leaf()
     }
 
+    /// The Welcome that has let this client in, while that has happened on a branch only.
     pub(crate) fn only_way_in(&self) -> Option<super::BranchWelcome> {
         self.fork.as_ref().filter(|_| self.takes_part())?.only_way_in()
     }

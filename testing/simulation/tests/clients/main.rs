@@ -8,6 +8,7 @@ mod deferred;
 mod events;
 mod intents;
 mod interleavings;
+mod invitations;
 mod kinds;
 mod large_groups;
 mod machines;

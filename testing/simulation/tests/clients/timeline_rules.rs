@@ -20,14 +20,18 @@ use crate::{
     timelines::{exchange, handles, is_in_file, items, running, texts},
 };
 
-const KINDS: [GroupKind; 2] = [GroupKind::Mls, GroupKind::Demls];
+pub(crate) const KINDS: [GroupKind; 2] = [GroupKind::Mls, GroupKind::Demls];
 
 /// An app that does nothing in the background, so that a test decides when it reads and sends.
-async fn idle(service: &Service, name: &str, invitations: Invitations) -> App {
+pub(crate) async fn idle(service: &Service, name: &str, invitations: Invitations) -> App {
     let transport = Arc::new(service.transport(name, 0).gateway().clone());
     let app = new_app(service, name, invitations, transport, 0);
     app.client().publish_key_packages().await.unwrap();
     app
+}
+
+async fn ann_and_bob(service: &Service) -> (App, App) {
+    (idle(service, "ann", Invitations::Accept).await, idle(service, "bob", Invitations::Accept).await)
 }
 
 fn new_app(
@@ -57,7 +61,7 @@ async fn pair(ann: &App, bob: &App, kind: GroupKind) -> (Group, Group) {
     (group.clone(), bob.handle(group.id().clone()))
 }
 
-async fn say(group: &Group, text: &str) -> String {
+pub(crate) async fn say(group: &Group, text: &str) -> String {
     let id = group.post(text).await.unwrap();
     group.flush().await.unwrap();
     id
@@ -97,10 +101,7 @@ fn what_a_banned_member_does_on_a_branch_is_undone_and_fails_for_that_member() {
 #[test]
 fn what_was_queued_at_a_removal_fails_and_is_sent_only_when_the_user_retries_it() {
     simulate(async |service| {
-        let (ann, bob) = (
-            idle(service, "ann", Invitations::Accept).await,
-            idle(service, "bob", Invitations::Accept).await,
-        );
+        let (ann, bob) = ann_and_bob(service).await;
         for kind in KINDS {
             let (anns, bobs) = pair(&ann, &bob, kind).await;
             let typo = say(&bobs, "a tpyo").await;
@@ -131,10 +132,7 @@ fn what_was_queued_at_a_removal_fails_and_is_sent_only_when_the_user_retries_it(
 #[test]
 fn a_deletion_reaches_the_member_who_is_removed_after_it_and_a_post_does_not() {
     simulate(async |service| {
-        let (ann, bob) = (
-            idle(service, "ann", Invitations::Accept).await,
-            idle(service, "bob", Invitations::Accept).await,
-        );
+        let (ann, bob) = ann_and_bob(service).await;
         for kind in KINDS {
             let (anns, bobs) = pair(&ann, &bob, kind).await;
             let salary = say(&anns, "a salary").await;
@@ -360,10 +358,7 @@ fn a_stranger_who_withdraws_direct_conversations_is_never_listed() {
 #[test]
 fn a_newcomer_who_was_offline_has_the_item_for_a_first_name_that_was_given_after_the_invitation() {
     simulate(async |service| {
-        let (ann, bob) = (
-            idle(service, "ann", Invitations::Accept).await,
-            idle(service, "bob", Invitations::Accept).await,
-        );
+        let (ann, bob) = ann_and_bob(service).await;
         let anns = ann.create(NewGroup { members: vec![bob.person()], ..NewGroup::default() }).await.unwrap();
         sleep(Duration::from_secs(1)).await;
         anns.rename("Harbour").await.unwrap();
@@ -403,10 +398,7 @@ fn a_member_who_leaves_and_is_invited_again_on_one_branch_writes_and_stays() {
 #[test]
 fn a_device_that_was_offline_while_it_was_removed_twice_learns_that_it_is_out() {
     simulate(async |service| {
-        let (ann, bob) = (
-            idle(service, "ann", Invitations::Accept).await,
-            idle(service, "bob", Invitations::Accept).await,
-        );
+        let (ann, bob) = ann_and_bob(service).await;
         for kind in KINDS {
             let (anns, bobs) = pair(&ann, &bob, kind).await;
             let queued = bobs.post("anybody there?").await.unwrap();
@@ -423,10 +415,7 @@ fn a_device_that_was_offline_while_it_was_removed_twice_learns_that_it_is_out() 
 #[test]
 fn a_reply_names_a_plain_message_only_by_the_id_that_all_members_know() {
     simulate(async |service| {
-        let (ann, bob) = (
-            idle(service, "ann", Invitations::Accept).await,
-            idle(service, "bob", Invitations::Accept).await,
-        );
+        let (ann, bob) = ann_and_bob(service).await;
         for kind in KINDS {
             let (anns, bobs) = pair(&ann, &bob, kind).await;
             anns.queue("a plan".into(), false).unwrap();
@@ -452,10 +441,7 @@ fn a_reply_names_a_plain_message_only_by_the_id_that_all_members_know() {
 #[test]
 fn members_who_rename_and_write_at_once_have_the_same_items() {
     simulate(async |service| {
-        let (ann, bob) = (
-            idle(service, "ann", Invitations::Accept).await,
-            idle(service, "bob", Invitations::Accept).await,
-        );
+        let (ann, bob) = ann_and_bob(service).await;
         for kind in KINDS {
             let (anns, bobs) = pair(&ann, &bob, kind).await;
             let (renamed, _) = tokio::join!(anns.rename("one"), say(&bobs, "hello"));
@@ -480,10 +466,7 @@ fn members_who_rename_and_write_at_once_have_the_same_items() {
 #[test]
 fn a_failed_edit_goes_with_its_deleted_message() {
     simulate(async |service| {
-        let (ann, bob) = (
-            idle(service, "ann", Invitations::Accept).await,
-            idle(service, "bob", Invitations::Accept).await,
-        );
+        let (ann, bob) = ann_and_bob(service).await;
         let (anns, bobs) = pair(&ann, &bob, GroupKind::Mls).await;
         anns.set_role("ann", Role::Admin).await.unwrap();
         let id = say(&bobs, "the code is 1111").await;

@@ -17,9 +17,9 @@ use crate::{
     client::{Client, Retries},
     error::Error,
     limits::{CREATOR_HEAD_START, OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL},
-    model::MemberId,
+    model::{AnyGroupId, MemberId},
     runtime::{sleep, timeout},
-    store::account,
+    store::{GroupRecord, account, conversations},
 };
 
 /// The groups of a person, as far as the service has listed them.
@@ -139,7 +139,7 @@ impl Account<'_> {
         self.state.version.send_replace(Some(version));
     }
 
-    /// A Welcome has arrived. Another device may have answered its invitation before this one read the
+    /// This device has joined a group. Another one may have answered the invitation before this one read the
     /// account.
     pub(crate) fn doubt_account(&self) -> Result<(), Error> {
         self.state.version.send_modify(|_| ());
@@ -203,9 +203,10 @@ impl Account<'_> {
         if !is_requested && self.client_id().device().is_none() && devices.len() <= 1 {
             return self.exchange_marks(false).await.map(|()| Default::default());
         }
+        let unanswered = self.unanswered()?;
         let mut listed = self.own_groups(cells).await?;
         for (group, own) in &listed.groups {
-            self.driver(group).follow_answer(own).await?;
+            self.driver(group).follow_answer(own, unanswered.get(group)).await?;
         }
         for device in devices.iter().take(MAX_DEVICES + 1).filter(|_| asks_devices) {
             self.add_groups_of(&device.id, cells, &mut listed).await?;
@@ -220,6 +221,21 @@ impl Account<'_> {
             return Err(error);
         }
         Ok((joined?, listed.missing_cells))
+    }
+
+    /// The records of the groups whose invitations this device knows no answer to.
+    fn unanswered(&self) -> Result<BTreeMap<GroupId, GroupRecord>, Error> {
+        let groups = self.with_store(|store| conversations::invitations(store.db()))?.into_iter();
+        let with_record = |group| match group {
+            AnyGroupId::Logged(id) => self.client.record(&id).ok().map(|record| (id, record)),
+            AnyGroupId::Dimls(_) => None,
+        };
+        Ok(groups.filter_map(with_record).collect())
+    }
+
+    /// What the service says about the person in one group.
+    pub(crate) async fn own_group(&self, group: &GroupId) -> Result<Option<OwnGroup>, Error> {
+        Ok(self.own_groups(Cells::Reachable).await?.groups.remove(group))
     }
 
     async fn join_missing(&self, mut listed: BTreeMap<GroupId, OwnGroup>) -> Result<Vec<GroupId>, Error> {

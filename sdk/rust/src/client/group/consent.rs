@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     intents::Action,
     model::LeftReason,
-    store::{Status, account, timeline},
+    store::{GroupRecord, Status, account, bounds, conversations, groups, timeline},
 };
 
 /// A group that this client was added to, and that the user has neither accepted nor declined.
@@ -30,10 +30,9 @@ impl Client {
     pub fn invitations(&self) -> Result<Vec<Invitation>, Error> {
         let mut waiting = Vec::new();
         for group in self.group_ids()? {
-            let record = self.driver(&group).record()?;
-            if record.unconfirmed && record.status == Status::Active && !self.group(&group)?.leaving {
-                waiting
-                    .push(Invitation { group, inviter: record.inviter.map(|id| id.0).unwrap_or_default() });
+            if self.driver(&group).awaits_answer()? {
+                let inviter = self.inviter(&group)?.unwrap_or_default();
+                waiting.push(Invitation { group, inviter });
             }
         }
         Ok(waiting)
@@ -65,11 +64,21 @@ impl Client {
 }
 
 impl GroupDriver<'_> {
+    /// Whether the group is an invitation that the user can still accept or decline.
+    pub(crate) fn awaits_answer(&self) -> Result<bool, Error> {
+        let record = self.record()?;
+        let is_member = matches!(record.shown_status(), Status::Active | Status::Stuck { .. });
+        Ok(record.unconfirmed
+            && !record.is_declined
+            && is_member
+            && !self.with(|work| Ok(work.is_leaving()))?)
+    }
+
     fn confirm_group(&self) -> Result<(), Error> {
         let record = self.record()?;
         if record.unconfirmed {
             self.share_consent(record.seq)?;
-            self.with_record(|record| record.unconfirmed = false)?;
+            self.store_answer(Answer::Accepted, &record)?;
         }
         Ok(())
     }
@@ -85,51 +94,110 @@ impl GroupDriver<'_> {
     }
 
     async fn decline(&self) -> Result<(), Error> {
-        // Before leaving, because the caller may not wait for the end, and again for messages that arrive
-        // meanwhile.
-        self.forget_stay()?;
+        // Before leaving, because the caller may not wait for the end.
+        self.store_answer(Answer::Declined, &self.record()?)?;
         self.leave().await?;
-        self.forget_stay()
+        // In a group that was accepted earlier, messages have been stored meanwhile.
+        self.store_answer(Answer::Declined, &self.record()?)
     }
 
-    /// Deletes the messages that have come with the last invitation.
-    fn forget_stay(&self) -> Result<(), Error> {
-        if self.client.write_timeline(|db| timeline::forget_stay(db, &self.group.into()))? {
+    /// Applies an answer to the stay that `of` belongs to, unless another one has begun since. Declining deletes the messages that have come
+    /// with the invitation.
+    fn store_answer(&self, answer: Answer, of: &GroupRecord) -> Result<(), Error> {
+        let has_deleted = self.client.write_timeline(|db| {
+            let Some(mut record) = groups::read_record(db, self.group)?.filter(|now| is_same_stay(now, of))
+            else {
+                return Ok(false);
+            };
+            record.unconfirmed &= answer == Answer::Declined;
+            record.is_declined = record.unconfirmed;
+            groups::write_record(db, self.group, &record)?;
+            Ok::<_, Error>(answer == Answer::Declined && timeline::forget_stay(db, &self.group.into())?)
+        })?;
+        self.client.announce(self.group, Scope::State);
+        if has_deleted {
             self.client.announce(self.group, Scope::Timeline);
         }
+        self.wake();
         Ok(())
     }
 
-    /// Applies the person's answer to an invitation. The list may be older than this device's log, so it
-    /// counts only for the current membership.
-    pub(crate) async fn follow_answer(&self, own: &OwnGroup) -> Result<(), Error> {
-        let Some(record) = self.record().ok().filter(|record| own.since_seq > record.last_stay_end) else {
-            return Ok(());
-        };
-        match (own.participation(), own.unanswered_inviter.is_empty()) {
-            (Participation::Member, true) if record.unconfirmed && record.takes_part() => {
-                self.with_record(|record| record.unconfirmed = false)?;
-            }
+    /// Applies the person's answer to an invitation. `unanswered` is the group's record from before the list was requested, if it was an
+    /// invitation then. The list is at least as new as that record, but may be older than the present one.
+    pub(crate) async fn follow_answer(
+        &self,
+        own: &OwnGroup,
+        unanswered: Option<&GroupRecord>,
+    ) -> Result<(), Error> {
+        let Ok(record) = self.record() else { return Ok(()) };
+        if !record.unconfirmed {
             // This device accepted the invitation, and the service does not know yet.
-            (Participation::Member, false)
-                if !record.unconfirmed && record.status == Status::Active && own.since_seq <= record.seq =>
-            {
-                self.share_consent(record.seq)?;
-            }
-            (Participation::Left, false) if record.unconfirmed => {
-                if record.takes_part()
-                    && !record.leaving
-                    && let Err(error) = self.catch_up(0).await
-                {
-                    tracing::debug!(%error, "a declined group is not read to its end");
-                }
-                if matches!(self.record()?.status, Status::Left(_)) {
-                    self.forget_stay()?;
-                }
-            }
-            _ => {}
+            let is_unknown =
+                own.participation() == Participation::Member && !own.unanswered_inviter.is_empty();
+            let is_this_stay = own.since_seq > record.last_stay_end && own.since_seq <= record.seq;
+            let shares = is_unknown && is_this_stay && record.status == Status::Active;
+            return if shares { self.share_consent(record.seq) } else { Ok(()) };
         }
-        Ok(())
+        let Some(before) = unanswered.filter(|before| is_same_stay(before, &record)) else { return Ok(()) };
+        if !is_on_branch(before) {
+            return self.apply_listed(own, before);
+        }
+        // The log has no entry of this stay yet that could be compared with the list.
+        match answer_to_last_stay(own).filter(|_| own.since_seq > record.last_stay_end && record.takes_part())
+        {
+            Some(Answer::Accepted) if own.participation() == Participation::Member => {
+                self.store_answer(Answer::Accepted, before)
+            }
+            Some(_) => match self.catch_up(0).await {
+                Ok(()) if !is_on_branch(&self.record()?) => self.account().doubt_account(),
+                Err(error) if error.is_storage() => Err(error),
+                _ => Ok(()),
+            },
+            None => Ok(()),
+        }
+    }
+
+    /// Before a Welcome begins a new stay: the person may have answered the invitation to the last one while this device was offline.
+    pub(super) async fn follow_earlier_answer(&self) -> Result<(), Error> {
+        let is_open = |record: &GroupRecord| {
+            record.unconfirmed && !is_on_branch(record) && (record.has_ended() || record.has_lost_its_place())
+        };
+        let Some(record) = self.record().ok().filter(is_open) else { return Ok(()) };
+        match self.account().own_group(self.group).await {
+            Ok(Some(own)) => self.apply_listed(&own, &record),
+            Err(error) if error.is_temporary() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn apply_listed(&self, own: &OwnGroup, record: &GroupRecord) -> Result<(), Error> {
+        // One commit can end a stay and begin the next.
+        let seq = record.seq.saturating_sub(record.has_new_leaf.into());
+        let is_over = own.since_seq > seq || own.participation() != Participation::Member;
+        // Such a device does not read the log, so it would never see its removal.
+        if is_over && record.has_lost_its_place() && self.record()?.has_lost_its_place() {
+            self.find_removed()?;
+        }
+        match answer_at(own, record.last_stay_end, seq) {
+            Some(Answer::Declined) if record.is_declined => Ok(()),
+            Some(answer) => self.store_answer(answer, record),
+            None => Ok(()),
+        }
+    }
+
+    /// Drops the MLS state of an unanswered invitation if it is over the limit.
+    pub(super) fn limit_invitation(&self) -> Result<(), Error> {
+        let group = self.group.into();
+        if !self.account().asks()
+            || !self.record()?.unconfirmed
+            || !self.with_store(|store| bounds::is_state_over_limit(store.db(), &group))?
+            || !self.with(
+                |work| if work.may_drop_state() { work.drop_state().map(|()| true) } else { Ok(false) },
+            )?
+        {
+            return Ok(());
+        }
+        Ok(self.with_store(|store| conversations::set_trimmed(store.db(), &group))?)
     }
 
     /// Whether this device should join a group of its person. After it was removed or has forgotten the
@@ -148,4 +216,40 @@ impl GroupDriver<'_> {
         };
         own.participation() == Participation::Member && known_until.is_none_or(|seq| own.since_seq > seq)
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Answer {
+    Accepted,
+    Declined,
+}
+
+/// The answer to the stay that began after the entry `after` and includes the entry `seq`. A stay that began earlier is not this device's
+/// present one, even if the service has not seen its end, as in an opaque group.
+fn answer_at(own: &OwnGroup, after: u64, seq: u64) -> Option<Answer> {
+    let (since_seq, answer) =
+        match own.earlier.iter().find(|stay| (stay.since_seq..stay.until_seq).contains(&seq)) {
+            Some(stay) => {
+                (stay.since_seq, if stay.is_accepted { Answer::Accepted } else { Answer::Declined })
+            }
+            None => (own.since_seq, answer_to_last_stay(own)?),
+        };
+    (after < since_seq && since_seq <= seq).then_some(answer)
+}
+
+fn answer_to_last_stay(own: &OwnGroup) -> Option<Answer> {
+    match own.participation() {
+        _ if own.unanswered_inviter.is_empty() => Some(Answer::Accepted),
+        Participation::Left => Some(Answer::Declined),
+        _ => None,
+    }
+}
+
+fn is_same_stay(one: &GroupRecord, other: &GroupRecord) -> bool {
+    (one.joined_ms, one.last_stay_end) == (other.joined_ms, other.last_stay_end)
+}
+
+/// Whether the client has been a member on a branch only. Its position in the log is then before its stay.
+fn is_on_branch(record: &GroupRecord) -> bool {
+    record.fork.as_ref().is_some_and(|fork| fork.only_way_in().is_some())
 }

@@ -213,6 +213,7 @@ impl GroupDriver<'_> {
         let record = &work.record;
         let is_lost = record.has_lost_its_place() || record.moves_to_new_leaf();
         let standing = match record.status {
+            _ if record.is_dormant() => Standing::Out,
             // The task that follows the group resyncs, after a random pause.
             _ if is_lost && run.goal == Goal::Everything => Standing::Out,
             _ if is_lost || (run.is_out_of_place && record.takes_part()) => Standing::Lost,

@@ -174,16 +174,17 @@ impl<'c> GroupDriver<'c> {
         durability: Durability,
         work: impl FnOnce(&mut Work<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.with_store(|store| {
+        let (result, may_have_grown) = self.with_store(|store| {
             let mut groups = lock(&self.groups().open);
             let open = groups.take(self.group);
-            let (result, (saved, open)) = store.transaction_with(durability, |db| {
+            let (result, may_drop_state, (saved, open)) = store.transaction_with(durability, |db| {
                 let mut loaded =
                     Work::load(db, self.crypto(), self.group, open)?.ok_or(Error::UnknownGroup)?;
                 self.mark_attended(Some(self.group), &mut loaded.intents);
                 let result = work(&mut loaded)?;
-                Ok::<_, Error>((result, loaded.suspend(db)?))
+                Ok::<_, Error>((result, loaded.may_drop_state(), loaded.suspend(db)?))
             })?;
+            let may_have_grown = may_drop_state && saved.changed;
             if saved.changed || !saved.events.is_empty() {
                 self.timelines().note_next_expiry(store);
             }
@@ -191,8 +192,12 @@ impl<'c> GroupDriver<'c> {
                 groups.put(self.group.clone(), open);
             }
             self.publish_saved(saved, false);
-            Ok(result)
-        })
+            Ok::<_, Error>((result, may_have_grown))
+        })?;
+        if may_have_grown {
+            self.limit_invitation()?;
+        }
+        Ok(result)
     }
 
     /// Like [`with`](Self::with), for operations that only a DeMLS group has.
@@ -208,15 +213,21 @@ impl<'c> GroupDriver<'c> {
         &self,
         begin: impl for<'a> FnOnce(&'a Connection, &'a Arc<RustCrypto>) -> Result<(T, Work<'a>), Error>,
     ) -> Result<T, Error> {
-        self.with_store(|store| {
+        let (result, is_invited) = self.with_store(|store| {
             lock(&self.groups().open).clear();
-            let (result, saved) = store.transaction(|db| {
+            let (result, is_invited, saved) = store.transaction(|db| {
                 let (result, work) = begin(db, self.crypto())?;
-                Ok::<_, Error>((result, work.save(db)?))
+                let is_invited = work.record.unconfirmed || work.record.inviter.is_some();
+                Ok::<_, Error>((result, is_invited, work.save(db)?))
             })?;
             self.publish_saved(saved, true);
-            Ok(result)
-        })
+            Ok::<_, Error>((result, is_invited))
+        })?;
+        if is_invited {
+            self.account().doubt_account()?;
+            self.limit_invitation()?;
+        }
+        Ok(result)
     }
 
     /// Reads the MLS state in which this client acts.

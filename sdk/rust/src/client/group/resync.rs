@@ -53,6 +53,9 @@ impl Client {
 impl GroupDriver<'_> {
     /// Applies every entry that was accepted before the call. A member that cannot continue resyncs.
     pub(super) async fn catch_up_or_resync(&self) -> Result<(), Error> {
+        if self.record()?.is_dormant() {
+            return Ok(());
+        }
         let is_out_of_place = !self.reads_on().await?;
         let record = self.record()?;
         if !is_out_of_place
@@ -212,7 +215,7 @@ impl GroupDriver<'_> {
 
     async fn finish_joining(&self, guard: OwnedMutexGuard<()>) -> Result<(), Error> {
         self.drive_from(self.new_run(Goal::Member)?, Some(guard)).await?;
-        self.with(|work| work.check_active())
+        self.with(|work| if work.record.is_dormant() { Ok(()) } else { work.check_active() })
     }
 
     /// The GroupInfo that an external commit starts from. It needs a quorum, because members elsewhere could

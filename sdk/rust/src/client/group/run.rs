@@ -32,7 +32,12 @@ impl GroupDriver<'_> {
     async fn follow(&self, handle: &ListenHandle) {
         let (mut backoff, mut is_storage_failing) = (self.backoff(), false);
         loop {
+            let changed = self.state().changed.notified();
             let followed = match self.record() {
+                Ok(record) if record.is_dormant() => {
+                    changed.await;
+                    continue;
+                }
                 Ok(record) if record.has_lost_its_place() => self.resync_after_jitter().await,
                 Ok(record) if !record.takes_part() => return,
                 Ok(_) => match self.follow_once(handle, &mut backoff).await {

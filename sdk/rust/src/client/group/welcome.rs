@@ -210,6 +210,9 @@ impl GroupDriver<'_> {
     /// Returns whether this client is a member afterwards.
     async fn join_by(&self, welcome: PendingWelcome, leaves_branch: bool) -> Result<bool, Error> {
         let kind = wire::kind(welcome.kind)?;
+        if welcome.seq > 0 {
+            self.follow_earlier_answer().await?;
+        }
         // A member that was removed since may still read the messages from its membership.
         let (head, is_removed) = match self.head_of(kind).await {
             Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) => (None, true),

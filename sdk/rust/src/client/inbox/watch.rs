@@ -104,19 +104,15 @@ impl Inbox<'_> {
 
     /// Processes a Welcome, however long its shard is unavailable.
     async fn keep_processing(&self, welcome: PendingWelcome) -> Result<(), Error> {
-        let (mut backoff, mut may_have_joined) = (self.backoff(), false);
-        let joined = loop {
+        let mut backoff = self.backoff();
+        loop {
             match self.process_welcome(welcome.clone()).await {
                 Err(Error::Call(error)) if error.is_temporary() => {
                     tracing::debug!(%error, "a Welcome is not taken in now; trying again");
-                    may_have_joined = true;
                     self.pause(&mut backoff, error.retry_after).await;
                 }
-                taken => break taken?,
+                taken => break taken.map(drop)?,
             }
-        };
-        if joined.is_some() || may_have_joined {
-            self.account().doubt_account()?;
         }
         self.key_packages().note_used();
         Ok(())

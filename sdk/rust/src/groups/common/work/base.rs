@@ -99,6 +99,7 @@ impl Base {
     pub(crate) fn push_intents(&mut self, origin: Origin, is_whole: bool, actions: Vec<Action>) -> u64 {
         let id = self.record.next_item;
         self.record.next_item += 1;
+        self.record.has_dropped_state &= origin != Origin::User;
         self.intents.push(id, origin, is_whole, actions);
         id
     }
@@ -165,6 +166,9 @@ impl Base {
             Status::Active => return Ok(()),
             Status::Stuck { reason, .. } => reason,
             Status::Waiting => "it was added on a branch that lost; wait for a member to add it again",
+            Status::Joining if self.record.is_dormant() => {
+                "it has not accepted the invitation; accept it first"
+            }
             Status::Joining => "joining is not finished; synchronize first",
             Status::Left(LeftReason::Removed { .. } | LeftReason::RemovedUnseen) => {
                 "it was removed; ask a member to invite it again"
@@ -214,6 +218,9 @@ impl Base {
             )?;
         }
         if changed || !self.events.is_empty() || !self.admins.is_empty() {
+            if self.record.is_declined && self.record.unconfirmed {
+                timeline::forget_stay(db, &group)?;
+            }
             self.admins.into_iter().try_for_each(|(seq, devices)| admins::write(db, &group, seq, devices))?;
             timeline::catch_up(db, &group, self.record.seq)?;
         }

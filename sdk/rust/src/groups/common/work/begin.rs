@@ -115,7 +115,7 @@ impl<'a> Work<'a> {
         };
         work.load_intents(db)?;
         work.intents.resync();
-        work.record.leaving = false;
+        (work.record.leaving, work.record.is_declined) = (false, false);
         if is_new_stay {
             let leave = work.intents.keys(|intent| intent.action == Action::Leave);
             work.intents.complete(&leave, &Committed::NothingToDo, None);
@@ -168,6 +168,7 @@ impl Base {
             record.next_item = old.record.next_item;
             record.former_members.clone_from(&old.record.former_members);
             record.unconfirmed = old.record.unconfirmed;
+            record.is_declined = old.record.is_declined && !old.record.has_ended();
             record.last_stay_end = match old.record.status {
                 Status::Left(LeftReason::NeverJoined) => old.record.last_stay_end,
                 // One commit can end a stay and begin the next.

@@ -5,6 +5,7 @@
 mod base;
 mod begin;
 mod commit;
+mod dormant;
 mod outbox;
 #[cfg(test)]
 mod tests;

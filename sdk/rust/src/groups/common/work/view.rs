@@ -67,7 +67,7 @@ impl Base {
             group: self.group.clone(),
             kind: self.record.kind(),
             policy: self.record.policy(),
-            status: self.record.status.clone(),
+            status: self.record.shown_status(),
             seq: self.record.seq,
             epoch: self.record.epoch,
             state_id: self.record.state_id(),

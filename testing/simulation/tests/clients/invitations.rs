@@ -1,0 +1,178 @@
+//! Unanswered invitations: all devices of a person follow one answer, and the inviter cannot fill a device.
+
+use std::time::Duration;
+
+use mls_client::{
+    AnyGroupId, Change, DEFAULT_CIPHERSUITE, GroupId,
+    app::{App, Group, GroupKind, Invitations, NewGroup},
+    limits::MAX_INVITATION_BYTES,
+};
+use openmls::prelude::{
+    BasicCredential, Capabilities, CredentialWithKey, Extension, ExtensionType, Extensions, KeyPackage,
+    MlsMessageOut, UnknownExtension, tls_codec::Serialize,
+};
+use openmls_basic_credential::SignatureKeyPair;
+use openmls_rust_crypto::OpenMlsRustCrypto;
+use tokio::time::sleep;
+
+use crate::{
+    support::{id, simulate, until},
+    timeline_rules::{KINDS, idle, say},
+    timelines::{running, texts},
+};
+
+/// How a stay in a group ends.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Stay {
+    AcceptedAndRemoved,
+    AcceptedAndLeft,
+    Declined,
+    Withdrawn,
+}
+
+const STAYS: [Stay; 4] = [Stay::AcceptedAndRemoved, Stay::AcceptedAndLeft, Stay::Declined, Stay::Withdrawn];
+
+async fn catch_up(app: &App) {
+    app.sync().await.unwrap();
+    app.join_own_groups().await.unwrap();
+}
+
+fn is_invited(app: &App, group: &Group) -> bool {
+    app.invitations().unwrap().iter().any(|invitation| invitation.id() == group.id())
+}
+
+async fn live_through(stay: Stay, anns: &Group, phone: &App) {
+    let phones = phone.handle(anns.id().clone());
+    if matches!(stay, Stay::AcceptedAndRemoved | Stay::AcceptedAndLeft) {
+        phones.accept().unwrap();
+        phone.flush_changes().await.unwrap();
+    }
+    match stay {
+        Stay::AcceptedAndRemoved | Stay::Withdrawn => _ = anns.remove(&[phone.person()]).await.unwrap(),
+        Stay::AcceptedAndLeft => phones.leave().await.unwrap(),
+        Stay::Declined => phones.decline().await.unwrap(),
+    }
+    until("only ann is left", || anns.state().unwrap().members.len() == 1).await;
+    phone.sync().await.unwrap();
+}
+
+/// The laptop has the first invitation, and is offline until the phone has lived through the stay that follows it, and another.
+fn the_laptop_agrees_with_the_phone(kind: GroupKind) {
+    simulate(async |service| {
+        let ann = running(service, "ann", 0).await;
+        let seconds = STAYS.map(Some).into_iter().chain([None]);
+        for (number, (second, first)) in
+            seconds.flat_map(|second| STAYS.map(|first| (second, first))).enumerate()
+        {
+            let bob = format!("bob{number}");
+            let phone = idle(service, &format!("{bob};device=phone"), Invitations::Ask).await;
+            let laptop = idle(service, &format!("{bob};device=laptop"), Invitations::Ask).await;
+            let anns = ann
+                .create(NewGroup { kind, members: vec![bob.clone()], ..NewGroup::default() })
+                .await
+                .unwrap();
+            say(&anns, "first").await;
+            catch_up(&phone).await;
+            catch_up(&laptop).await;
+            live_through(first, &anns, &phone).await;
+            anns.invite(&[&bob]).await.unwrap();
+            say(&anns, "second").await;
+            catch_up(&phone).await;
+            if let Some(second) = second {
+                live_through(second, &anns, &phone).await;
+            }
+            catch_up(&laptop).await;
+
+            let is_first_lost =
+                first == Stay::Declined || (first, second) == (Stay::Withdrawn, Some(Stay::Declined));
+            let kept = [("first", !is_first_lost), ("second", second != Some(Stay::Declined))];
+            let expected: Vec<_> =
+                kept.into_iter().filter_map(|(text, is_kept)| is_kept.then_some(text)).collect();
+            for (name, device) in [("phone", &phone), ("laptop", &laptop)] {
+                let (group, case) =
+                    (device.handle(anns.id().clone()), format!("{name}: {first:?}, {second:?}"));
+                assert_eq!(texts(&group), expected, "{case}");
+                assert_eq!(is_invited(device, &anns), second.is_none(), "{case}");
+                let is_accepted = matches!(second, Some(Stay::AcceptedAndRemoved | Stay::AcceptedAndLeft));
+                assert_eq!(group.state().unwrap().is_unaccepted, !is_accepted, "{case}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_device_that_was_offline_applies_each_answer_to_its_own_invitation_in_mls() {
+    the_laptop_agrees_with_the_phone(GroupKind::Mls);
+}
+
+#[test]
+fn a_device_that_was_offline_applies_each_answer_to_its_own_invitation_in_demls() {
+    the_laptop_agrees_with_the_phone(GroupKind::Demls);
+}
+
+/// A KeyPackage with a leaf of 450 kB.
+fn large_key_package(name: &str) -> Vec<u8> {
+    let signer = SignatureKeyPair::new(DEFAULT_CIPHERSUITE.signature_algorithm()).unwrap();
+    let credential = CredentialWithKey {
+        credential: BasicCredential::new(name.into()).into(),
+        signature_key: signer.to_public_vec().into(),
+    };
+    let padding = Extension::Unknown(0xf100, UnknownExtension(vec![200; 450_000]));
+    let known = [0xf100, group_log::roles::EXTENSION].map(ExtensionType::Unknown);
+    let bundle = KeyPackage::builder()
+        .leaf_node_capabilities(Capabilities::builder().extensions(known.into()).build())
+        .leaf_node_extensions(Extensions::single(padding).unwrap())
+        .build(DEFAULT_CIPHERSUITE, &OpenMlsRustCrypto::default(), &signer, credential)
+        .unwrap();
+    MlsMessageOut::from(bundle.key_package().clone()).tls_serialize_detached().unwrap()
+}
+
+fn logged(group: &Group) -> &GroupId {
+    let AnyGroupId::Logged(id) = group.id() else { panic!("a DiMLS group") };
+    id
+}
+
+#[test]
+fn invitations_with_large_trees_keep_no_state_and_can_still_be_answered() {
+    for kind in KINDS {
+        simulate(async |service| {
+            let eve = idle(service, "eve", Invitations::Accept).await;
+            let ann = idle(service, "ann", Invitations::Ask).await;
+            let new = || NewGroup { kind, members: vec!["ann".into()], ..NewGroup::default() };
+            let mut groups = Vec::new();
+            // The stored form of a tree is larger than its encoding.
+            for _ in 0..MAX_INVITATION_BYTES / 1_500_000 + 4 {
+                let group = eve.create(new()).await.unwrap();
+                let change = Change::new().invite_with(id("nobody"), large_key_package("nobody"));
+                eve.client().commit(logged(&group), change).await.unwrap();
+                ann.sync().await.unwrap();
+                groups.push(group);
+            }
+            let small = eve.create(new()).await.unwrap();
+            say(&small, "small").await;
+            ann.sync().await.unwrap();
+            assert_eq!(texts(&ann.handle(small.id().clone())), ["small"]);
+            assert_eq!(ann.invitations().unwrap().len(), groups.len() + 1);
+            groups.retain(|group| ann.client().group(logged(group)).unwrap().retained_states == 0);
+            let [accepted, answered, declined, ..] = &groups[..] else {
+                panic!("{} are dormant", groups.len())
+            };
+
+            ann.start().await.unwrap();
+            sleep(Duration::from_secs(10)).await;
+            assert_eq!(ann.client().group(logged(accepted)).unwrap().retained_states, 0);
+            let anns = |group: &Group| ann.handle(group.id().clone());
+            anns(accepted).accept().unwrap();
+            until("ann has joined", || !anns(accepted).state().unwrap().members.is_empty()).await;
+            say(&anns(answered), "hello").await;
+            anns(declined).decline().await.unwrap();
+            eve.sync().await.unwrap();
+            say(accepted, "welcome").await;
+            until("ann reads", || texts(&anns(accepted)) == ["welcome"]).await;
+            assert_eq!(texts(answered), ["hello"]);
+            assert!([accepted, answered, declined].iter().all(|group| !is_invited(&ann, group)));
+            say(declined, "gone").await;
+            assert!(!declined.state().unwrap().members.contains(&"ann".to_owned()));
+        });
+    }
+}
