@@ -70,8 +70,14 @@ pub const MAX_TOTAL_BYTES: u64 = 4 * MAX_GROUP_BYTES;
 /// Maximum bytes of one group's messages that no timeline shows.
 pub(crate) const MAX_HIDDEN_BYTES: u64 = 32 << 20;
 
-/// Maximum bytes of the messages of all unanswered invitations together. Their MLS states may take as much again.
+/// Maximum bytes of the messages of all unanswered invitations together.
 pub const MAX_INVITATION_BYTES: u64 = 8 << 20;
+
+/// Maximum bytes of the MLS states of one person's unanswered invitations.
+pub const MAX_INVITER_STATE_BYTES: u64 = 8 << 20;
+
+/// Maximum bytes of the MLS states of all unanswered invitations. It takes several inviters to reach this.
+pub(crate) const MAX_INVITATION_STATE_BYTES: u64 = 8 * MAX_INVITER_STATE_BYTES;
 
 /// An unanswered invitation keeps an MLS state of up to this size, even if the others have reached the limit.
 pub(crate) const SMALL_STATE_BYTES: u64 = 64 << 10;

@@ -228,7 +228,11 @@ impl Client {
     /// Cancelling a group's creation deletes the group.
     pub fn cancel_change(&self, group: Option<&GroupId>, id: u64) -> Result<bool, Error> {
         match group {
-            Some(group) => self.driver(group).with(|work| Ok(work.intents.cancel(id))),
+            Some(group) => self.driver(group).with(|work| {
+                let (was_leaving, is_cancelled) = (work.is_leaving(), work.intents.cancel(id));
+                work.record.is_declined &= !was_leaving || work.is_leaving();
+                Ok(is_cancelled)
+            }),
             None => self.account().with_queue(|queue, _| Ok(queue.cancel(id))),
         }
     }

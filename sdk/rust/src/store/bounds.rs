@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use group_log::person::person_of;
+use group_log::{GroupId, person::person_of};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
@@ -16,8 +16,9 @@ use super::{
 };
 use crate::{
     limits::{
-        MAX_ACTION_BYTES, MAX_GROUP_BYTES, MAX_HIDDEN_BYTES, MAX_INVITATION_BYTES, MAX_STORED_MESSAGES,
-        MAX_TOTAL_BYTES, SMALL_STATE_BYTES, TRIM_INTERVAL,
+        MAX_ACTION_BYTES, MAX_GROUP_BYTES, MAX_HIDDEN_BYTES, MAX_INVITATION_BYTES,
+        MAX_INVITATION_STATE_BYTES, MAX_INVITER_STATE_BYTES, MAX_STORED_MESSAGES, MAX_TOTAL_BYTES,
+        SMALL_STATE_BYTES, TRIM_INTERVAL,
     },
     model::{
         AnyGroupId, StoreError,
@@ -103,23 +104,31 @@ pub(super) fn is_edit_over_limit(
     Ok(added > MAX_ACTION_BYTES && query.exists(params![group.key(), size, clamp(MAX_INVITATION_BYTES)])?)
 }
 
-/// Whether the MLS state of a group takes the unanswered invitations over their limit. A small state is always kept, so that a stranger
-/// who uses up the limit does not affect most other invitations.
-pub(crate) fn is_state_over_limit(db: &Connection, group: &AnyGroupId) -> Result<bool, StoreError> {
+/// Whether the MLS state of an unanswered invitation takes those of its inviter, or all together, over their limit. Small states do not
+/// count, and are always kept.
+pub(crate) fn is_state_over_limit(db: &Connection, group: &GroupId) -> Result<bool, StoreError> {
     let mut query = db.prepare_cached(
         "SELECT (SELECT total(length(value)) FROM namespaces JOIN key_values ON namespace = id WHERE group_id = ?1)
               + (SELECT total(length(value)) FROM namespaces JOIN epoch_secrets ON namespace = id WHERE group_id = ?1)
               + (SELECT total(length(body)) FROM demls_records WHERE group_id = ?1)
               + (SELECT total(coalesce(length(body), 0) + 256) FROM branch_entries WHERE group_id = ?1)",
     )?;
-    let mut size = |group: &AnyGroupId| {
-        query.query_row([group.key()], |row| row.get::<_, f64>(0)).map(|size| size as u64)
+    let mut inviter_and_size = |group: &GroupId| -> Result<_, StoreError> {
+        let size = query.query_row([group.as_bytes()], |row| row.get::<_, f64>(0))? as u64;
+        let record = if size > SMALL_STATE_BYTES { groups::read_record(db, group)? } else { None };
+        Ok(record.map(|record| (record.inviter.map(|inviter| person_of(&inviter.0).to_vec()), size)))
     };
-    if size(group)? <= SMALL_STATE_BYTES {
-        return Ok(false);
+    let Some((inviter, _)) = inviter_and_size(group)? else { return Ok(false) };
+    let (mut of_inviter, mut of_all) = (0, 0);
+    for invitation in conversations::invitations(db)? {
+        if let AnyGroupId::Logged(invitation) = invitation
+            && let Some((by, size)) = inviter_and_size(&invitation)?
+        {
+            of_all += size;
+            of_inviter += if by == inviter { size } else { 0 };
+        }
     }
-    let sizes = conversations::invitations(db)?.into_iter().map(|group| size(&group));
-    Ok(sizes.sum::<Result<u64, _>>()? > MAX_INVITATION_BYTES)
+    Ok(of_inviter > MAX_INVITER_STATE_BYTES || of_all > MAX_INVITATION_STATE_BYTES)
 }
 
 /// Counts what an import has added since the group had `before` bytes as history, and not for an invitation that waits.

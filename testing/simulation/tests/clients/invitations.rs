@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use mls_client::{
     AnyGroupId, Change, DEFAULT_CIPHERSUITE, GroupId,
-    app::{App, Group, GroupKind, Invitations, NewGroup},
-    limits::MAX_INVITATION_BYTES,
+    app::{App, Group, GroupKind, GroupStatus, Invitations, NewGroup},
+    limits::MAX_INVITER_STATE_BYTES,
 };
 use openmls::prelude::{
     BasicCredential, Capabilities, CredentialWithKey, Extension, ExtensionType, Extensions, KeyPackage,
@@ -16,7 +17,7 @@ use openmls_rust_crypto::OpenMlsRustCrypto;
 use tokio::time::sleep;
 
 use crate::{
-    support::{id, simulate, until},
+    support::{QUIET, id, impatient, simulate, until},
     timeline_rules::{KINDS, idle, say},
     timelines::{running, texts},
 };
@@ -110,11 +111,11 @@ fn a_device_that_was_offline_applies_each_answer_to_its_own_invitation_in_demls(
     the_laptop_agrees_with_the_phone(GroupKind::Demls);
 }
 
-/// A KeyPackage with a leaf of 450 kB.
-fn large_key_package(name: &str) -> Vec<u8> {
+/// Adds a leaf of 450 kB.
+fn large_addition() -> Change {
     let signer = SignatureKeyPair::new(DEFAULT_CIPHERSUITE.signature_algorithm()).unwrap();
     let credential = CredentialWithKey {
-        credential: BasicCredential::new(name.into()).into(),
+        credential: BasicCredential::new("nobody".into()).into(),
         signature_key: signer.to_public_vec().into(),
     };
     let padding = Extension::Unknown(0xf100, UnknownExtension(vec![200; 450_000]));
@@ -124,7 +125,8 @@ fn large_key_package(name: &str) -> Vec<u8> {
         .leaf_node_extensions(Extensions::single(padding).unwrap())
         .build(DEFAULT_CIPHERSUITE, &OpenMlsRustCrypto::default(), &signer, credential)
         .unwrap();
-    MlsMessageOut::from(bundle.key_package().clone()).tls_serialize_detached().unwrap()
+    let key_package = MlsMessageOut::from(bundle.key_package().clone()).tls_serialize_detached().unwrap();
+    Change::new().invite_with(id("nobody"), key_package)
 }
 
 fn logged(group: &Group) -> &GroupId {
@@ -141,10 +143,9 @@ fn invitations_with_large_trees_keep_no_state_and_can_still_be_answered() {
             let new = || NewGroup { kind, members: vec!["ann".into()], ..NewGroup::default() };
             let mut groups = Vec::new();
             // The stored form of a tree is larger than its encoding.
-            for _ in 0..MAX_INVITATION_BYTES / 1_500_000 + 4 {
+            for _ in 0..MAX_INVITER_STATE_BYTES / 1_500_000 + 8 {
                 let group = eve.create(new()).await.unwrap();
-                let change = Change::new().invite_with(id("nobody"), large_key_package("nobody"));
-                eve.client().commit(logged(&group), change).await.unwrap();
+                eve.client().commit(logged(&group), large_addition()).await.unwrap();
                 ann.sync().await.unwrap();
                 groups.push(group);
             }
@@ -154,14 +155,32 @@ fn invitations_with_large_trees_keep_no_state_and_can_still_be_answered() {
             assert_eq!(texts(&ann.handle(small.id().clone())), ["small"]);
             assert_eq!(ann.invitations().unwrap().len(), groups.len() + 1);
             groups.retain(|group| ann.client().group(logged(group)).unwrap().retained_states == 0);
-            let [accepted, answered, declined, ..] = &groups[..] else {
+            let [accepted, answered, declined, withdrawn, posted_to, deleted, ..] = &groups[..] else {
                 panic!("{} are dormant", groups.len())
             };
+
+            let anns = |group: &Group| ann.handle(group.id().clone());
+            for group in [withdrawn, posted_to] {
+                group.remove(&["ann"]).await.unwrap();
+            }
+            eve.client().delete_group(logged(deleted)).await.unwrap();
+            let post = anns(posted_to).post("too late").await.unwrap();
+            ann.sync().await.unwrap();
+            let statuses = [withdrawn, posted_to, deleted].map(|group| anns(group).state().unwrap().status);
+            assert_eq!(statuses, [GroupStatus::Removed, GroupStatus::Removed, GroupStatus::Closed]);
+            assert!(anns(posted_to).item(&post).unwrap().unwrap().failure.is_some());
+
+            // Eve's invitations use up only her own share.
+            let cy = idle(service, "cy", Invitations::Accept).await;
+            let other = cy.create(new()).await.unwrap();
+            cy.client().commit(logged(&other), large_addition()).await.unwrap();
+            say(&other, "large").await;
+            ann.sync().await.unwrap();
+            assert_eq!(texts(&anns(&other)), ["large"]);
 
             ann.start().await.unwrap();
             sleep(Duration::from_secs(10)).await;
             assert_eq!(ann.client().group(logged(accepted)).unwrap().retained_states, 0);
-            let anns = |group: &Group| ann.handle(group.id().clone());
             anns(accepted).accept().unwrap();
             until("ann has joined", || !anns(accepted).state().unwrap().members.is_empty()).await;
             say(&anns(answered), "hello").await;
@@ -175,4 +194,24 @@ fn invitations_with_large_trees_keep_no_state_and_can_still_be_answered() {
             assert!(!declined.state().unwrap().members.contains(&"ann".to_owned()));
         });
     }
+}
+
+#[test]
+fn an_invitation_waits_again_if_its_decline_is_cancelled() {
+    simulate(async |service| {
+        let (ann, bob) =
+            (idle(service, "ann", Invitations::Accept).await, service.open("bob", 0, impatient()));
+        bob.publish_key_packages().await.unwrap();
+        let anns = ann.create(NewGroup { members: vec!["bob".into()], ..NewGroup::default() }).await.unwrap();
+        let group = logged(&anns);
+        bob.join_waiting(QUIET).await.unwrap();
+        // The call stores the change, and is dropped while it reads the log.
+        assert!(bob.decline(group).now_or_never().is_none());
+        assert_eq!(bob.invitations().unwrap(), []);
+        let change = bob.waiting_changes().unwrap().remove(0);
+        assert!(bob.cancel_change(Some(group), change.id).unwrap());
+        say(&anns, "hello").await;
+        bob.sync(group).await.unwrap();
+        assert_eq!((bob.invitations().unwrap().len(), bob.messages(group).unwrap().len()), (1, 1));
+    });
 }

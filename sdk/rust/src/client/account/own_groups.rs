@@ -200,18 +200,25 @@ impl Account<'_> {
             self.key_packages().publish_key_packages().await?;
         }
         let devices = self.devices().await?;
-        if !is_requested && self.client_id().device().is_none() && devices.len() <= 1 {
+        let is_alone = !is_requested && self.client_id().device().is_none() && devices.len() <= 1;
+        let unanswered = self.unanswered()?;
+        if is_alone && !unanswered.values().any(GroupRecord::is_dormant) {
             return self.exchange_marks(false).await.map(|()| Default::default());
         }
-        let unanswered = self.unanswered()?;
         let mut listed = self.own_groups(cells).await?;
+        // The list leaves out deleted groups.
+        for (group, _) in
+            unanswered.iter().filter(|(group, of)| of.is_dormant() && !listed.groups.contains_key(group))
+        {
+            self.driver(group).check_dormant().await?;
+        }
         for (group, own) in &listed.groups {
             self.driver(group).follow_answer(own, unanswered.get(group)).await?;
         }
         for device in devices.iter().take(MAX_DEVICES + 1).filter(|_| asks_devices) {
             self.add_groups_of(&device.id, cells, &mut listed).await?;
         }
-        let joined = self.join_missing(listed.groups).await;
+        let joined = if is_alone { Ok(Vec::new()) } else { self.join_missing(listed.groups).await };
         if listed.missing_cells.is_empty() {
             self.exchange_marks(false).await?;
         } else if let Err(error) = self.client.context(Retries::Never).account().exchange_marks(false).await

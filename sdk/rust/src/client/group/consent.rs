@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     intents::Action,
     model::LeftReason,
-    store::{GroupRecord, Status, account, bounds, conversations, groups, timeline},
+    store::{GroupRecord, Status, account, groups, timeline},
 };
 
 /// A group that this client was added to, and that the user has neither accepted nor declined.
@@ -162,7 +162,12 @@ impl GroupDriver<'_> {
         let is_open = |record: &GroupRecord| {
             record.unconfirmed && !is_on_branch(record) && (record.has_ended() || record.has_lost_its_place())
         };
-        let Some(record) = self.record().ok().filter(is_open) else { return Ok(()) };
+        if self.record().is_ok_and(|record| is_open(&record)) { self.ask_for_answer().await } else { Ok(()) }
+    }
+
+    /// Asks the service for the answer to this group's invitation. Fails only if that may succeed later.
+    pub(super) async fn ask_for_answer(&self) -> Result<(), Error> {
+        let record = self.record()?;
         match self.account().own_group(self.group).await {
             Ok(Some(own)) => self.apply_listed(&own, &record),
             Err(error) if error.is_temporary() => Err(error),
@@ -183,21 +188,6 @@ impl GroupDriver<'_> {
             Some(answer) => self.store_answer(answer, record),
             None => Ok(()),
         }
-    }
-
-    /// Drops the MLS state of an unanswered invitation if it is over the limit.
-    pub(super) fn limit_invitation(&self) -> Result<(), Error> {
-        let group = self.group.into();
-        if !self.account().asks()
-            || !self.record()?.unconfirmed
-            || !self.with_store(|store| bounds::is_state_over_limit(store.db(), &group))?
-            || !self.with(
-                |work| if work.may_drop_state() { work.drop_state().map(|()| true) } else { Ok(false) },
-            )?
-        {
-            return Ok(());
-        }
-        Ok(self.with_store(|store| conversations::set_trimmed(store.db(), &group))?)
     }
 
     /// Whether this device should join a group of its person. After it was removed or has forgotten the

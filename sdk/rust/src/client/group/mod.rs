@@ -7,6 +7,7 @@ mod commits;
 mod consent;
 mod create;
 mod deletion;
+mod dormant;
 mod drive;
 mod follow;
 mod gaps;
@@ -225,7 +226,6 @@ impl<'c> GroupDriver<'c> {
         })?;
         if is_invited {
             self.account().doubt_account()?;
-            self.limit_invitation()?;
         }
         Ok(result)
     }

@@ -54,7 +54,7 @@ impl GroupDriver<'_> {
     /// Applies every entry that was accepted before the call. A member that cannot continue resyncs.
     pub(super) async fn catch_up_or_resync(&self) -> Result<(), Error> {
         if self.record()?.is_dormant() {
-            return Ok(());
+            return self.check_dormant().await;
         }
         let is_out_of_place = !self.reads_on().await?;
         let record = self.record()?;
@@ -72,6 +72,11 @@ impl GroupDriver<'_> {
 
     /// Reads the log to its end. Returns false if that is impossible from this client's position.
     async fn reads_on(&self) -> Result<bool, Error> {
+        let record = self.record()?;
+        // Without a state there is nothing to read with, and the external commit starts from the head.
+        if record.status == Status::Joining && record.pending.is_none() && record.inviter.is_some() {
+            return Ok(true);
+        }
         match self.refresh().await {
             Err(error) if error.is_out_of_place() => return Ok(false),
             read => read?,
@@ -132,8 +137,11 @@ impl GroupDriver<'_> {
                 ExternalJoinReason::Resync
             }
         };
+        let is_first_join = before.status == Status::Joining && reason != ExternalJoinReason::Resync;
+        let is_invitee = before.inviter.is_some() && (before.unconfirmed || is_first_join);
         match self.begin_to_join(reason, before.inviter.clone().filter(|_| before.unconfirmed)).await {
             Ok(()) => Ok(()),
+            Err(error) if is_invitee && self.end_if_out(&error)? => Ok(()),
             Err(error) if error.is_foreign_state() => {
                 self.reject_log(&error.to_string());
                 Err(error)

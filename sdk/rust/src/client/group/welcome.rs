@@ -270,6 +270,10 @@ impl GroupDriver<'_> {
         if !used_up {
             self.key_packages().retire_key_packages()?;
         }
+        self.limit_new_invitation(welcome.seq > 0).await?;
+        if self.record()?.is_dormant() {
+            return if is_removed { self.find_removed().map(|()| false) } else { Ok(true) };
+        }
         if is_removed {
             return self.read_until_removal().await;
         }
@@ -331,7 +335,7 @@ impl GroupDriver<'_> {
 
 /// A failure that no member of a group can cause, unlike a used-up quota, a turn that never comes or a
 /// missing GroupInfo.
-fn is_outage(error: &Error) -> bool {
+pub(super) fn is_outage(error: &Error) -> bool {
     match error {
         Error::Call(call) => {
             let is_general = |reason| {

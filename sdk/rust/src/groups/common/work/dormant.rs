@@ -25,13 +25,18 @@ impl Work<'_> {
     /// waiting for its removal instead.
     pub(crate) fn drop_state(&mut self) -> Result<(), Error> {
         if self.record.leaving {
-            self.events.push(EventKind::Left { reason: LeftReason::Left });
-            return self.forget_state(Status::Left(LeftReason::Left));
+            return self.end_as_left();
         }
         // The log has no leaf of a device that joined on a branch.
         let is_in_log = self.record.only_way_in().is_none();
         let reason = if is_in_log { ExternalJoinReason::Invited } else { ExternalJoinReason::OwnGroup };
         (self.record.has_dropped_state, self.record.join_reason) = (true, Some(reason));
         self.forget_state(Status::Joining)
+    }
+
+    /// Leaves without waiting for a member to remove this client's leaf.
+    pub(crate) fn end_as_left(&mut self) -> Result<(), Error> {
+        self.events.push(EventKind::Left { reason: LeftReason::Left });
+        self.forget_state(Status::Left(LeftReason::Left))
     }
 }
