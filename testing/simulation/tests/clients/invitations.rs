@@ -212,6 +212,6 @@ fn an_invitation_waits_again_if_its_decline_is_cancelled() {
         assert!(bob.cancel_change(Some(group), change.id).unwrap());
         say(&anns, "hello").await;
         bob.sync(group).await.unwrap();
-        assert_eq!((bob.invitations().unwrap().len(), bob.messages(group).unwrap().len()), (1, 1));
+        assert_eq!((bob.invitations().unwrap().len(), bob.messages(group, 0, 10).unwrap().len()), (1, 1));
     });
 }
