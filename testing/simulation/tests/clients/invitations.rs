@@ -49,7 +49,7 @@ async fn live_through(stay: Stay, anns: &Group, phone: &App) {
         phone.flush_changes().await.unwrap();
     }
     match stay {
-        Stay::AcceptedAndRemoved | Stay::Withdrawn => _ = anns.remove(&[phone.person()]).await.unwrap(),
+        Stay::AcceptedAndRemoved | Stay::Withdrawn => anns.remove(&[phone.person()]).await.unwrap(),
         Stay::AcceptedAndLeft => phones.leave().await.unwrap(),
         Stay::Declined => phones.decline().await.unwrap(),
     }
