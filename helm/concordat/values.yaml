@@ -64,7 +64,7 @@ nodes:
     folder: ""
     # For any cell but main/1: the id of the running cluster, which the restored cell joins.
     clusterId: ""
-    # With clusterId: let the cell return although its backup knows revocations or erasures that the cluster lacks. You must repeat them.
+    # Go on although the directory disagrees with the backup. You must repeat lost revocations and erasures; a moved shard may be lost.
     ignoreDirectory: false
     # For main/1: other folders of the claim, with backups of the other cells. The newest copy of the directory is restored.
     directoryFrom: []

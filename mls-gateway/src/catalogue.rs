@@ -36,20 +36,28 @@ pub(crate) async fn store(cluster: Arc<Cluster>, store: Arc<Store>) {
 /// The name under which gateways link their relays. A gateway that has set its copies of a restored cell aside must not exchange entries
 /// with one that has not, so the name includes the last restore that this process started with.
 pub(crate) fn relay_name(cluster: &Cluster, cluster_id: &str) -> String {
-    let generations =
-        |first: &Catalogue| first.shards.iter().map(|of| first.shard_generation(of.shard)).max();
+    let newest = cluster.board.cells.catalogue().unwrap_or_default();
+    // Nothing is relayed for a lost shard, and retiring its cell needs no restart.
+    let generations = |first: &Catalogue| {
+        let live = first.shards.iter().filter(|of| newest.shard(of.shard).is_none_or(|now| !now.is_lost()));
+        live.map(|of| first.shard_generation(of.shard)).max()
+    };
     match cluster.board.cells.first().and_then(generations) {
         None | Some(0) => cluster_id.to_owned(),
         Some(generation) => format!("{cluster_id}+{generation}"),
     }
 }
 
-/// Sets the relay's name for a gateway that belongs to `cluster_id`, and again when it receives its first catalogue.
+/// Sets the relay's name for a gateway that belongs to `cluster_id`, and again whenever the catalogue changes it.
 pub(crate) async fn name_relay(cluster: &Cluster, cluster_id: &str, name: &watch::Sender<Option<String>>) {
-    name.send_replace(Some(relay_name(cluster, cluster_id)));
-    // `cluster` holds the sender.
-    let _ = cluster.board.cells.changes().wait_for(Option::is_some).await.map(drop);
-    name.send_replace(Some(relay_name(cluster, cluster_id)));
+    let mut changes = cluster.board.cells.changes();
+    loop {
+        let next = Some(relay_name(cluster, cluster_id));
+        name.send_if_modified(|current| std::mem::replace(current, next.clone()) != next);
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Keeps the metrics of cells up to date, and logs each cell that this process can no longer use. Never returns.

@@ -6,9 +6,6 @@
 {{- if and (or $restore.clusterId $restore.directoryFrom) (not $restore.claim) }}
 {{- fail "nodes.restore.clusterId and directoryFrom need a backup: set nodes.restore.claim and nodes.restore.folder, or remove them" }}
 {{- end }}
-{{- if and $restore.ignoreDirectory (not $restore.clusterId) }}
-{{- fail "nodes.restore.ignoreDirectory is for a cell that is restored into a running cluster: set nodes.restore.clusterId, or remove it" }}
-{{- end }}
 
 {{- if not $nodes.enabled }}
 {{- if ne (int $nodes.cell) 1 }}{{ fail "nodes.cell needs nodes.enabled: gateways belong to a region and use all of its cells, so set only region" }}{{ end }}

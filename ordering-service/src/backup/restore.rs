@@ -15,7 +15,7 @@ use service_kit::{
 
 use super::{BackupError, Manifest, ShardFile};
 use crate::{
-    cells::{CellName, restored::index_after_loss},
+    cells::{CellName, restored::index_after_loss, rules::moved_in_since},
     cluster::bootstrap::new_cluster_id,
     limits::RESTORE_CHUNK_BYTES,
     storage::{
@@ -50,7 +50,8 @@ pub struct Source<'a> {
     pub directories: &'a [PathBuf],
     /// For any other cell: the running cluster that it returns to.
     pub cluster_id: Option<&'a str>,
-    /// With `cluster_id`: join even if the cluster may lack revocations that the backup's copy of the directory has.
+    /// Go on even if the directory disagrees with the backup. With `cluster_id`, it may lack revocations or moves that the backup knows.
+    /// For `main/1`, it may list a shard that has moved in since.
     pub ignores_directory: bool,
 }
 
@@ -120,6 +121,17 @@ impl<'a> Plan<'a> {
         };
         let mut uncompared_cells = Vec::new();
         if cell.is_main() {
+            let restored: Vec<_> = shards.iter().map(|(shard, _)| *shard).collect();
+            if let Some(lacking) = moved_in_since(&catalogue, cell.as_str(), &restored)
+                && backup.is_some()
+                && !ignores_directory
+            {
+                return unsuitable(format!(
+                    "the backup lacks shard {}, which has moved from {} to {cell}: restore a backup that has it, or accept the loss of its \
+                     groups with --ignore-directory",
+                    lacking.shard, lacking.previous_cell
+                ));
+            }
             shards.push((DIRECTORY, directory));
             uncompared_cells
                 .extend(catalogue.cells.iter().filter_map(|cell| cell.name.parse::<CellName>().ok()));

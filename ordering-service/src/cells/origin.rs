@@ -35,13 +35,26 @@ pub(super) fn record(catalogue: &mut Catalogue, origin: &Origin) {
     former.drain(..former.len().saturating_sub(FORMER_CLUSTERS));
 }
 
-/// Whether the cluster `cluster_id` may admit a node that was restored from `backup`.
-pub(crate) fn check(catalogue: &Catalogue, cluster_id: &str, backup: &BackupOrigin) -> Result<(), Rejection> {
+/// Whether the cluster `cluster_id` may admit a node of `cell` that was restored from `backup`.
+pub(crate) fn check(
+    catalogue: &Catalogue,
+    cluster_id: &str,
+    cell: &str,
+    backup: &BackupOrigin,
+) -> Result<(), Rejection> {
     let from = backup.cluster_id.escape_debug();
     let former = catalogue.former_clusters.iter().find(|former| former.cluster_id == backup.cluster_id);
     let is_related = former.is_some() || backup.cluster_id == cluster_id;
     let has_shards = backup.tags.iter().all(|tag| catalogue.shards.iter().any(|shard| shard.tag == tag));
     let redo_main = format!("restore {MAIN_CELL} again with --directory-from and this cell's backup");
+    // The node would erase such a shard. A directory that was itself restored may not know of a later move to this cell.
+    let has_unexplained_shard = catalogue.shards.iter().any(|of| {
+        let is_explained = of.cell == cell
+            || of.previous_cell == cell
+            || of.is_lost()
+            || of.moving().is_some_and(|(_, other)| other == cell);
+        !is_explained && backup.tags.iter().any(|tag| of.tag == tag)
+    });
     match former {
         _ if !has_shards && is_related => {
             Err(format!("the backup has shards that this cluster's directory does not list: {redo_main}"))
@@ -58,6 +71,10 @@ pub(crate) fn check(catalogue: &Catalogue, cluster_id: &str, backup: &BackupOrig
         Some(former) if backup.last_restriction > former.last_restriction => Err(format!(
             "the backup knows revocations or erasures that were lost when {MAIN_CELL} was restored, so those devices are valid again: \
              {redo_main}, or restore this node again with --ignore-directory and repeat them"
+        )),
+        Some(_) if has_unexplained_shard => Err(format!(
+            "the backup has a shard that the directory lists in another cell, and may have its newest state: {redo_main}, or restore this \
+             node again with --ignore-directory, which erases that shard from it"
         )),
         _ => Ok(()),
     }
@@ -81,7 +98,7 @@ mod tests {
         let mut catalogue = initial(1, &|| [1; 8]);
         record(&mut catalogue, &backup("first", 5, 1));
         record(&mut catalogue, &backup("second", 9, 1));
-        let check = |origin: Origin| check(&catalogue, "own", &origin.into());
+        let check = |origin: Origin| check(&catalogue, "own", MAIN_CELL, &origin.into());
         for accepted in [backup("own", 99, 1), backup("second", 9, 1), backup("first", 4, 1)] {
             assert_eq!(check(accepted), Ok(()));
         }
@@ -94,6 +111,18 @@ mod tests {
             assert!(check(rejected.clone()).unwrap_err().contains(remedy), "{rejected:?}");
             assert_eq!(check(Origin { ignores_directory: true, ..rejected }).is_ok(), can_be_waived);
         }
+    }
+
+    #[test]
+    fn a_restored_directory_does_not_erase_a_shard_whose_move_it_may_have_missed() {
+        let mut catalogue = initial(1, &|| [1; 8]);
+        record(&mut catalogue, &backup("first", 0, 1));
+        catalogue.shards[0].previous_cell = "eu/1".into();
+        let check = |cell, origin: Origin| check(&catalogue, "own", cell, &origin.into());
+        assert!(check("jp/1", backup("first", 0, 1)).unwrap_err().contains("--directory-from"));
+        assert_eq!(check("jp/1", Origin { ignores_directory: true, ..backup("first", 0, 1) }), Ok(()));
+        assert_eq!(check("eu/1", backup("first", 0, 1)), Ok(()));
+        assert_eq!(check("jp/1", backup("own", 0, 1)), Ok(()));
     }
 
     #[test]

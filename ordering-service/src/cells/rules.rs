@@ -61,6 +61,18 @@ pub(crate) fn cell_of<'a>(catalogue: &'a Catalogue, disk_id: &[u8]) -> Option<&'
     }
 }
 
+/// A shard that has moved to `cell`, and that a backup with the shards `restored` lacks.
+pub(crate) fn moved_in_since<'a>(
+    catalogue: &'a Catalogue,
+    cell: &str,
+    restored: &[ShardId],
+) -> Option<&'a CellShard> {
+    catalogue
+        .shards
+        .iter()
+        .find(|of| of.cell == cell && !of.previous_cell.is_empty() && !restored.contains(&of.shard))
+}
+
 /// Adds a node to its cell. `is_in_cluster` says whether a disk is a member of the directory shard.
 pub(crate) fn admit(
     catalogue: &mut Catalogue,
@@ -99,10 +111,8 @@ pub(crate) fn admit(
         _ => {}
     }
     let restored = restored_shards.as_deref().unwrap_or_default();
-    let is_lacking =
-        |of: &&CellShard| of.cell == *name && !of.previous_cell.is_empty() && !restored.contains(&of.shard);
     if state == CellState::AwaitsRestore
-        && let Some(CellShard { shard, previous_cell, .. }) = catalogue.shards.iter().find(is_lacking)
+        && let Some(CellShard { shard, previous_cell, .. }) = moved_in_since(catalogue, name, restored)
     {
         return Err(format!(
             "the backup of node {node_id} lacks shard {shard}, which has moved from {previous_cell} to {name}: restore a backup that has \

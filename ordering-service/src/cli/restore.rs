@@ -39,9 +39,9 @@ pub(super) struct NewNode {
     /// returns to, as shown by `admin status`.
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     cluster_id: Option<String>,
-    /// With --cluster-id: let the cell return although its backup knows revocations or erasures that the
-    /// cluster lacks. You have to repeat them.
-    #[arg(long, requires = "cluster_id")]
+    /// Go on although the directory disagrees with the backup. Revocations and erasures that the cluster lacks
+    /// have to be repeated, and a shard that has moved in between may be lost.
+    #[arg(long)]
     ignore_directory: bool,
     /// Id of the new node. With --cluster-id it must never have been used, and defaults to a random one
     /// [default: 1].

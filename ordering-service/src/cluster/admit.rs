@@ -172,7 +172,7 @@ fn check_cell(node: &Node, found: &Found, address: &NodeAddress) -> Result<Optio
     }
     if let Some(backup) = &about.origin {
         let cluster = node.identity.cluster().ok_or(ApiError::NoCluster)?;
-        origin::check(&catalogue, &cluster.id, backup).map_err(|why| {
+        origin::check(&catalogue, &cluster.id, cell, backup).map_err(|why| {
             ApiError::Precondition(format!("node {node_id} cannot restore cell {cell}: {why}"))
         })?;
     }
