@@ -193,7 +193,14 @@ async fn complete_members(node: &Node, cell: &str, shards: &[ShardId]) -> Result
         for (id, info, votes) in nodes.iter().filter(|(id, ..)| !is_first(*id) && responding.contains(id)) {
             let learner =
                 AddLearner { node: Some(node_out(*id, info)), max_lag: limits::LEARNER_LAG_DEFAULT };
-            change(Change::AddLearner(learner)).await?;
+            let added = change(Change::AddLearner(learner)).await;
+            // A removal that has ended meanwhile could not see this addition.
+            catch_up(node).await?;
+            if node.shards()?.node(*id).is_none() {
+                change(Change::Remove(*id)).await?;
+                continue;
+            }
+            added?;
             if *votes {
                 change(Change::Promote(Voters { node_ids: vec![*id] })).await?;
             }

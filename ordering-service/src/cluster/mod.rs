@@ -45,6 +45,10 @@ pub(crate) async fn in_every_shard(node: &Node, member: &NodeInfo, change: Chang
     }
     // Shards may have been added meanwhile. A node that has just removed itself cannot find out.
     if change != Change::Remove(node.identity.node_id) && cells::catch_up(node).await.is_ok() {
+        if matches!(change, Change::Remove(_)) {
+            // Until the directory has dropped the node, `add-shards` may add it to its cell's shards again.
+            done.clear();
+        }
         done.push(DIRECTORY);
         for shard in shards_for(node, member, &change).into_iter().filter(|shard| !done.contains(shard)) {
             change::administer(node, shard, change.clone(), limit).await?;
