@@ -180,7 +180,11 @@ impl GroupDriver<'_> {
         let seq = record.seq.saturating_sub(record.has_new_leaf.into());
         let is_over = own.since_seq > seq || own.participation() != Participation::Member;
         // Such a device does not read the log, so it would never see its removal.
-        if is_over && record.has_lost_its_place() && self.record()?.has_lost_its_place() {
+        if is_over
+            && self.account().asks()
+            && record.has_lost_its_place()
+            && self.record()?.has_lost_its_place()
+        {
             self.find_removed()?;
         }
         match answer_at(own, record.last_stay_end, seq) {

@@ -138,7 +138,9 @@ impl GroupDriver<'_> {
             }
         };
         let is_first_join = before.status == Status::Joining && reason != ExternalJoinReason::Resync;
-        let is_invitee = before.inviter.is_some() && (before.unconfirmed || is_first_join);
+        // No secret of a group that is in use is deleted because a gateway says so. An app that does not ask may never confirm its groups.
+        let is_unanswered = before.unconfirmed && self.account().asks();
+        let is_invitee = before.inviter.is_some() && (is_unanswered || is_first_join);
         match self.begin_to_join(reason, before.inviter.clone().filter(|_| before.unconfirmed)).await {
             Ok(()) => Ok(()),
             Err(error) if is_invitee && self.end_if_out(&error)? => Ok(()),
