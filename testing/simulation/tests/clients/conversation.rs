@@ -177,15 +177,19 @@ fn a_commit_that_cannot_be_processed_stops_the_client_with_the_reason() {
         let [ann, bob] = &clients[..] else { unreachable!() };
         ann.send(&group, "before").await.unwrap();
         // A commit that no member can process: bytes of an earlier epoch, as a gateway without validation would let them in.
-        let Item::Content(content) = service.log(&group).remove(1).item else { unreachable!() };
+        let Item::Content(group_log::Content::Commit(mut commit)) = service.log(&group).remove(1).item else {
+            unreachable!()
+        };
+        let mut stale = bob.transport.get_group_info(group.to_bytes()).await.unwrap();
+        // Such a gateway makes no lean commits, so the entry has a whole GroupInfo.
+        commit.group_info = stale.group_info.clone();
         let forced = Submission {
             group_id: group.clone(),
             author: id("ann"),
             epoch: 1,
             parent_state_id: None,
-            content,
+            content: group_log::Content::Commit(commit),
         };
-        let mut stale = bob.transport.get_group_info(group.to_bytes()).await.unwrap();
         let node = service.world.ground().client;
         node.submit(DATA_SHARD, &group_command(forced), Duration::from_secs(10)).await.unwrap();
         // Nor can anybody resync from the GroupInfo that it is given.
