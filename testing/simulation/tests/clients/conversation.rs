@@ -173,8 +173,9 @@ fn a_message_of_a_past_epoch_is_read_and_one_too_old_is_sent_again() {
 #[test]
 fn a_commit_that_cannot_be_processed_stops_the_client_with_the_reason() {
     simulate(async |service| {
-        let (clients, group) = group_of(service, &["ann", "bob"]).await;
-        let [ann, bob] = &clients[..] else { unreachable!() };
+        // With so many members, one report does not void a commit.
+        let (clients, group) = group_of(service, &["ann", "bob", "cy", "dan"]).await;
+        let [ann, bob, ..] = &clients[..] else { unreachable!() };
         ann.send(&group, "before").await.unwrap();
         // A commit that no member can process: bytes of an earlier epoch, as a gateway without validation would let them in.
         let Item::Content(group_log::Content::Commit(mut commit)) = service.log(&group).remove(1).item else {
