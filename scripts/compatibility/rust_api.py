@@ -37,9 +37,10 @@ def allow_growth(crate: Json) -> None:
             traits = {id: index[str(id)]["inner"]["impl"]["trait"] for id in inner["impls"]}
             inner["impls"] = [id for id, trait in traits.items() if not trait or last_segment(trait["path"]) not in DEPEND_ON_FIELDS]
         elif is_generated and kind == "trait":
-            # A service gains calls.
+            # A service gains calls. One that returns a stream comes with an associated type.
             for member in inner["items"]:
                 index[str(member)]["inner"].get("function", {})["has_body"] = True
+                index[str(member)]["inner"].get("assoc_type", {})["type"] = {"tuple": []}
         elif kind == "struct" and APP_LAYER in file and item["name"] in LIBRARY_RECORDS:
             item["attrs"].append("non_exhaustive")
 

@@ -153,7 +153,7 @@ class Rust(Cases.Comparison):
         ("pub fn leave", "pub fn search(&self) {} #[deprecated] pub fn leave"),
         ("Clone, Copy)] pub struct Entry {", "Clone)] pub struct Entry { pub author: String,"),
         ("Accepted", "Accepted, Late"),
-        ("fn read(&self);", "fn read(&self); fn listen(&self);"),
+        ("fn read(&self);", "fn read(&self); type ListenStream; fn listen(&self) -> Self::ListenStream;"),
         ("mod error { pub struct Error; } pub use self::error::Error;", "mod moved { pub struct Error; } pub use self::moved::Error;"),
         ("struct Row;", "struct Row; pub use app::Error as AppError;"),
         ("<T: Into<String>> From<T> for Post { fn from(text: T)", "<S: Into<String>> From<S> for Post { fn from(text: S)"),

@@ -53,7 +53,7 @@ pub(crate) fn check(
             || of.previous_cell == cell
             || of.is_lost()
             || of.moving().is_some_and(|(_, other)| other == cell);
-        !is_explained && backup.tags.iter().any(|tag| of.tag == tag)
+        !is_explained && backup.tags.contains(&of.tag)
     });
     match former {
         _ if !has_shards && is_related => {
