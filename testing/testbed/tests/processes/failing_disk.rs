@@ -106,10 +106,10 @@ async fn nothing_is_lost_when_all_disks_are_full_at_once() {
     for faults in &run.faults {
         faults.begin(DiskFault::Full).unwrap();
     }
-    // Nobody can accept anything now; give up only when all of them have noticed.
-    eventually("all nodes to say that their disks are full", PROGRESS, async || {
-        let said = |node: &Arc<Node>| node.service().log_tail().to_lowercase().contains("disk");
-        run.cluster.nodes().iter().all(said).then_some(())
+    // A node notices at its next write. Once two have stopped, the third may never have anything to write.
+    eventually("a majority of the nodes to say that their disks are full", PROGRESS, async || {
+        let said = |node: &&Arc<Node>| node.service().log_tail().to_lowercase().contains("disk");
+        (run.cluster.nodes().iter().filter(said).count() >= 2).then_some(())
     })
     .await
     .unwrap();
