@@ -264,6 +264,8 @@ pub(crate) const CATALOGUE_MEMBERS: usize = 2 * NODES;
 pub(crate) const FORMER_CLUSTERS: usize = 16;
 /// Attempts at a change of the catalogue that other changes keep overtaking.
 pub(crate) const CATALOGUE_ATTEMPTS: u32 = 8;
+/// Milliseconds by which a clock may be wrong.
+pub(crate) const CLOCK_ERROR_MS: u64 = 10_000;
 /// How often a node syncs its copy of the directory, and updates the metrics of cells.
 pub(crate) const CATALOGUE_INTERVAL: Duration = Duration::from_secs(1);
 /// A node gets votes in a moving shard only if it is less than this behind the leader.

@@ -200,9 +200,18 @@ impl Interceptor for NameCluster {
         }
         let version =
             self.1.cells.first().map_or(AsciiMetadataValue::from_static("0"), |first| first.version.into());
-        request.metadata_mut().insert(CATALOGUE_KEY, version);
+        if !request.metadata().contains_key(CATALOGUE_KEY) {
+            request.metadata_mut().insert(CATALOGUE_KEY, version);
+        }
         Ok(request)
     }
+}
+
+/// A request that depends on no copy of a data shard, and so is not refused after a cell's restore.
+pub(super) fn despite_restores<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert(CATALOGUE_KEY, u64::MAX.into());
+    request
 }
 
 #[cfg(test)]

@@ -25,6 +25,16 @@ use crate::{
     limits::{CONNECT_TIMEOUT, FIRST_DATA_SHARD, SHARDS_MAX},
 };
 
+/// What a node may be used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Usable {
+    /// Its cell was given up after it had joined.
+    No,
+    /// Its cell has a restored shard. The directory did not go back in time, so revocations are still read from it.
+    ForRestrictions,
+    Yes,
+}
+
 pub struct Cells {
     newest: watch::Sender<Option<Arc<Catalogue>>>,
     first: OnceLock<Arc<Catalogue>>,
@@ -90,14 +100,20 @@ impl Cells {
         self.is_known.send_replace(true);
     }
 
-    /// Takes the catalogue out of a node's report. Returns whether the node may be used.
-    pub(super) fn report(&self, state: &mut QuorumState) -> bool {
+    /// Takes the catalogue out of a node's report. Returns what the node may be used for.
+    pub(super) fn report(&self, state: &mut QuorumState) -> Usable {
         if let Some(catalogue) = state.catalogue.take() {
             self.learn(catalogue);
         }
         self.is_known.send_if_modified(|known| !std::mem::replace(known, true));
         let generation = self.newest.borrow().as_ref().map_or(0, |newest| newest.generation(&state.cell));
-        state.generation >= generation && !self.needs_restart(&state.cell)
+        if state.generation < generation {
+            Usable::No
+        } else if self.needs_restart(&state.cell) {
+            Usable::ForRestrictions
+        } else {
+            Usable::Yes
+        }
     }
 
     /// Whether a shard of the cell was given up after this gateway started.
@@ -185,7 +201,7 @@ mod tests {
         }
     }
 
-    fn report(cells: &Cells, cell: &str, generation: u64, catalogue: Catalogue) -> bool {
+    fn report(cells: &Cells, cell: &str, generation: u64, catalogue: Catalogue) -> Usable {
         cells.report(&mut QuorumState {
             cell: cell.into(),
             generation,
@@ -195,12 +211,12 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_that_is_given_up_while_the_gateway_runs_is_not_used() {
+    fn a_cell_that_is_given_up_while_the_gateway_runs_is_used_only_for_revocations() {
         let cells = Cells::default();
-        assert!(report(&cells, "eu/1", 0, catalogue(3, 0)));
-        assert!(report(&cells, "main/1", 0, catalogue(4, 4)));
-        assert!(!report(&cells, "eu/1", 0, catalogue(3, 0)), "an old node");
-        assert!(!report(&cells, "eu/1", 4, catalogue(5, 4)), "the restored node");
+        assert_eq!(report(&cells, "eu/1", 0, catalogue(3, 0)), Usable::Yes);
+        assert_eq!(report(&cells, "main/1", 0, catalogue(4, 4)), Usable::Yes);
+        assert_eq!(report(&cells, "eu/1", 0, catalogue(3, 0)), Usable::No, "an old node");
+        assert_eq!(report(&cells, "eu/1", 4, catalogue(5, 4)), Usable::ForRestrictions, "the restored node");
         assert!(cells.needs_restart("eu/1") && !cells.needs_restart("main/1"));
     }
 
@@ -208,8 +224,8 @@ mod tests {
     fn after_a_restart_only_the_restored_nodes_are_used() {
         let cells = Cells::default();
         cells.learn(catalogue(4, 4));
-        assert!(!report(&cells, "eu/1", 0, catalogue(3, 0)));
-        assert!(report(&cells, "eu/1", 4, catalogue(5, 4)));
+        assert_eq!(report(&cells, "eu/1", 0, catalogue(3, 0)), Usable::No);
+        assert_eq!(report(&cells, "eu/1", 4, catalogue(5, 4)), Usable::Yes);
     }
 
     #[test]

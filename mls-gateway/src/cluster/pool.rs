@@ -10,17 +10,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use concordat_proto::catalogue::CATALOGUE_KEY;
 use concordat_proto::ordering::v1::{QuorumState, WatchQuorumRequest, ordering_client::OrderingClient};
 use group_log::fork::GatewayId;
 use parking_lot::Mutex;
 use service_kit::{channel::Channel, net::SharedNetwork, thin_line::ThinLine};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Request, Response, Streaming, service::interceptor::InterceptedService, transport::Endpoint};
+use tonic::{Response, Streaming, service::interceptor::InterceptedService, transport::Endpoint};
 
 use super::{
-    binding::{Binding, NameCluster},
+    binding::{Binding, NameCluster, despite_restores},
     clones::Clones,
     distance::{self, Distance},
     modes::Modes,
@@ -259,6 +258,22 @@ impl Pool {
         nodes
     }
 
+    /// The nodes to ask for revocations, the newest copy first. Unlike for other calls, those of restored cells are among them.
+    pub(super) fn for_restrictions(&self) -> Vec<Arc<OrderingNode>> {
+        let (mut nodes, now) = (self.by_preference(), Instant::now());
+        if self.board.cells.exist() {
+            let mut others: Vec<Arc<OrderingNode>> = self.nodes.lock().values().cloned().collect();
+            others.retain(|node| {
+                self.is_usable(node) && self.board.serves_only_restrictions(&node.address, now)
+            });
+            nodes.extend(others);
+            nodes.sort_by_cached_key(|node| {
+                Reverse(self.board.freshness(&node.address, DIRECTORY_SHARD, now))
+            });
+        }
+        nodes
+    }
+
     /// The first node of [`Pool::for_shard`].
     pub(super) fn best_for(&self, shard: u32) -> Option<Arc<OrderingNode>> {
         self.for_shard(shard).into_iter().next()
@@ -276,7 +291,7 @@ impl Pool {
             |node: &OrderingNode| self.board.freshness(&node.address, DIRECTORY_SHARD, Instant::now());
         loop {
             sleep(COPY_CHECK_INTERVAL).await;
-            if self.best_for(DIRECTORY_SHARD).is_some_and(|best| freshness(&best) > freshness(node)) {
+            if self.for_restrictions().first().is_some_and(|best| freshness(best) > freshness(node)) {
                 return;
             }
         }
@@ -362,14 +377,13 @@ impl QuorumWatch {
     }
 
     pub(super) async fn open(&self) -> Option<Response<Streaming<QuorumState>>> {
-        let mut request = Request::new(WatchQuorumRequest {
+        // The watch is how a gateway learns of a restore.
+        let mut request = despite_restores(WatchQuorumRequest {
             interval_ms: self.interval_ms,
             // A site reads its rare states itself, in `uplink`.
             accepts_ages: self.interval_ms == 0,
             ..WatchQuorumRequest::default()
         });
-        // The watch is how a gateway learns of a restore, so it must never be refused for one.
-        request.metadata_mut().insert(CATALOGUE_KEY, u64::MAX.into());
         if let Some((id, clones)) = &self.watcher {
             request.get_mut().gateway_id = Bytes::copy_from_slice(&id.0);
             clones.introduce(request.metadata_mut());

@@ -10,7 +10,7 @@ use concordat_proto::ordering::v1::{NotLeader, QuorumState, ShardQuorum};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
-use super::cells::Cells;
+use super::cells::{Cells, Usable};
 use crate::{
     limits::{DEAFNESS_EXCUSED_MAX, DIRECTORY_SHARD, SHARDS_MAX},
     metrics,
@@ -30,6 +30,8 @@ pub struct QuorumBoard {
 struct State {
     /// By the address that the gateway reaches the node at.
     reports: BTreeMap<String, Report>,
+    /// Those of nodes that are [`Usable::ForRestrictions`]. No node is in both.
+    restricted_reports: BTreeMap<String, Report>,
     leaders: BTreeMap<u32, Leader>,
     /// When each node was heard last, also those that have been forgotten.
     heard: BTreeMap<String, Instant>,
@@ -74,13 +76,20 @@ impl QuorumBoard {
 
     /// Takes in a node's report. Returns the addresses of the leaders it names.
     pub fn report(&self, from: &str, mut state: QuorumState, now: Instant) -> Vec<String> {
-        if !self.cells.report(&mut state) {
-            self.forget(from);
-            return Vec::new();
-        }
+        let usable = self.cells.report(&mut state);
         let shards: BTreeMap<u32, ShardQuorum> =
             state.shards.into_iter().filter(|s| s.shard < SHARDS_MAX).map(|s| (s.shard, s)).collect();
         let mut board = self.state.lock();
+        board.restricted_reports.remove(from);
+        if usable != Usable::Yes {
+            board.reports.remove(from);
+            if usable == Usable::ForRestrictions {
+                board
+                    .restricted_reports
+                    .insert(from.to_owned(), Report { fresh_until: now + self.ttl, shards });
+            }
+            return Vec::new();
+        }
         for shard in shards.values() {
             let Some(at) = now.checked_sub(Duration::from_millis(shard.quorum_age_ms)) else { continue };
             if board.proofs.get(&shard.shard).is_none_or(|proof| proof.at < at) {
@@ -118,7 +127,9 @@ impl QuorumBoard {
 
     /// A node can no longer be heard.
     pub fn forget(&self, from: &str) {
-        self.state.lock().reports.remove(from);
+        let mut board = self.state.lock();
+        board.reports.remove(from);
+        board.restricted_reports.remove(from);
     }
 
     /// Nothing gets to a node: it counts as silent, however lately it was heard.
@@ -162,11 +173,8 @@ impl QuorumBoard {
     /// How new a node's copy of a shard is. All current copies rank the same, and above all others.
     pub(super) fn freshness(&self, address: &str, shard: u32, now: Instant) -> u64 {
         let board = self.state.lock();
-        let copy = board
-            .reports
-            .get(address)
-            .filter(|report| report.is_fresh(now))
-            .and_then(|report| report.shards.get(&shard));
+        let report = board.reports.get(address).or_else(|| board.restricted_reports.get(address));
+        let copy = report.filter(|report| report.is_fresh(now)).and_then(|report| report.shards.get(&shard));
         copy.map_or(0, |copy| if copy.has_quorum { u64::MAX } else { copy.applied_index })
     }
 
@@ -228,7 +236,12 @@ impl QuorumBoard {
         self.state.lock().reports.get(address).is_some_and(|report| report.stores(shard, now))
     }
 
-    /// Whether any node has.
+    /// Whether the node at `address` may be asked for revocations and for nothing else.
+    pub(super) fn serves_only_restrictions(&self, address: &str, now: Instant) -> bool {
+        self.state.lock().restricted_reports.get(address).is_some_and(|report| report.is_fresh(now))
+    }
+
+    /// Whether any node has lately reported that it stores the shard.
     pub(super) fn is_stored(&self, shard: u32, now: Instant) -> bool {
         self.state.lock().reports.values().any(|report| report.stores(shard, now))
     }

@@ -25,6 +25,7 @@ use tonic::{Code, Response, Status};
 use super::{
     Locator,
     ask::Route,
+    binding::despite_restores,
     pool::{NodeClient, Pool},
 };
 use crate::{
@@ -428,9 +429,9 @@ impl Reader {
         let request = pb::ReadRestrictionsRequest { after, waits, wait_ms, with_generations: true };
         'choose: loop {
             let mut changes = self.pool.board().changes();
-            let nodes = self.pool.by_preference();
+            let nodes = self.pool.for_restrictions();
             for (rank, node) in nodes.iter().enumerate() {
-                let mut client = node.client.clone();
+                let (mut client, request) = (node.client.clone(), despite_restores(request));
                 tokio::select! {
                     biased;
                     answer = timeout(limit, client.read_restrictions(request)) => if let Ok(Ok(page)) = answer {

@@ -81,8 +81,8 @@ pub struct Group {
     pub rows: GroupRows,
     /// Submissions whose outcome is not known.
     pub in_doubt: AtomicUsize,
-    /// Retention applies, so the cluster wants each commit to be a checkpoint.
-    pub(crate) keeps_every_tree: AtomicBool,
+    /// Retention applies, so the cluster wants a commit that follows messages to be a checkpoint.
+    pub(crate) has_retention: AtomicBool,
     /// Wakes those who look after the group.
     pub wake: Notify,
     pub(super) states: Arc<Mutex<States>>,
@@ -264,7 +264,7 @@ impl Group {
             provisional,
             rows,
             in_doubt: AtomicUsize::new(0),
-            keeps_every_tree: AtomicBool::new(false),
+            has_retention: AtomicBool::new(false),
             wake: Notify::new(),
             states: Arc::new(Mutex::new(states)),
             budget,

@@ -164,7 +164,8 @@ impl Peers for PeersApi {
                 .shards
                 .get()
                 .iter()
-                .flat_map(|all| all.data())
+                .flat_map(|all| all.replicas().skip(1))
+                .filter(|shard| shard.is_served() || shard.progress().last.is_some())
                 .map(|shard| shard.id())
                 .collect(),
             timing: self.node.config.timing.to_string(),

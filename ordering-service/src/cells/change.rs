@@ -13,7 +13,9 @@ use concordat_proto::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    CellName, catch_up, cell_of, member, observe,
+    CellName, catch_up, cell_of, member,
+    moves::rules::leave_foreign,
+    observe,
     rules::{self, Candidate, Rejection},
     shards_of, silence,
 };
@@ -104,6 +106,15 @@ pub(crate) fn check_admission(node: &Node, candidate: &Candidate) -> Result<(), 
 /// Lists a node in its cell. That must precede its membership of the directory, where an unlisted node belongs to `main/1`.
 pub(crate) async fn admit(node: &Node, candidate: &Candidate) -> Result<(), ApiError> {
     update(node, |catalogue| admit_rule(node, catalogue, candidate)).await
+}
+
+/// Has a node that returns with its disk erase the shards that have left its cell while it was not a member.
+pub(crate) async fn readmit(node: &Node, member: &CellMember, stored: &[ShardId]) -> Result<(), ApiError> {
+    update(node, |catalogue| {
+        leave_foreign(catalogue, member, stored);
+        Ok(())
+    })
+    .await
 }
 
 /// Fails at once if the members of a cell cannot be changed now, instead of making other changes wait.

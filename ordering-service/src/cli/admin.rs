@@ -33,6 +33,10 @@ use super::{
 /// How long one of several servers may take to answer.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A call may rightly take minutes, so it has no deadline. It ends if its node is silent for the sum of these.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Options of the `admin` command.
 #[derive(Debug, Args)]
 pub(super) struct Admin {
@@ -227,7 +231,9 @@ impl Admin {
 pub(super) async fn connect(network: &SharedNetwork, server: &str) -> anyhow::Result<AdminClient<Channel>> {
     let endpoint = Endpoint::from_shared(format!("http://{server}"))
         .with_context(|| format!("--server must be host:port, got {server:?}"))?
-        .connect_timeout(Duration::from_secs(5));
+        .connect_timeout(Duration::from_secs(5))
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
     Ok(AdminClient::new(Channel::lazy(&endpoint, network.clone())))
 }
 

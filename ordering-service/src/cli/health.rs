@@ -18,8 +18,6 @@ use crate::types::DIRECTORY;
 
 /// Entries that a node may lack, or have to apply, while all is well.
 const BEHIND: u64 = 10_000;
-/// Milliseconds by which a clock may be wrong.
-const CLOCK_MS: u64 = 10_000;
 /// Bytes that should be free on a disk: twice what a node keeps in reserve.
 const FREE_BYTES: u64 = 1 << 30;
 /// Long enough for every node to hear of a new leader or shard.
@@ -203,7 +201,7 @@ impl NodeHealth {
         if !self.ready {
             complain(self.reason.clone());
         }
-        if self.clock_ahead_ms.unsigned_abs() > CLOCK_MS {
+        if self.clock_ahead_ms.unsigned_abs() > crate::limits::CLOCK_ERROR_MS {
             let (seconds, which) =
                 (self.clock_ahead_ms / 1000, if self.clock_ahead_ms > 0 { "ahead" } else { "behind" });
             complain(format!("its clock is {} s {which}: synchronize it", seconds.unsigned_abs()));

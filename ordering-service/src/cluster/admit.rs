@@ -285,6 +285,10 @@ pub(crate) async fn add_learner(node: &Node, request: AddLearnerRequest) -> Resu
     if let Some(candidate) = &candidate {
         cells::change::admit(node, candidate).await?;
     }
+    if found.about.formed && shards.node(node_id).is_none() {
+        let member = cells::member(node_id, &info, found.cell.as_str(), found.about.generation);
+        cells::change::readmit(node, &member, &found.about.shards).await?;
+    }
     let max_lag = if request.max_lag == 0 { limits::LEARNER_LAG_DEFAULT } else { request.max_lag };
     let learner = Change::AddLearner(AddLearner { node: Some(node_out(node_id, &info)), max_lag });
     if found.about.is_restored {

@@ -66,6 +66,13 @@ impl Clocks {
         own.saturating_sub(self.others.lock().cluster_time(own))
     }
 
+    /// How far the time of `cell` is ahead of that of `other`, in milliseconds, if both are known.
+    pub(crate) fn cell_ahead_ms(&self, cell: &str, other: &str) -> Option<i64> {
+        let (own, others) = (self.at_begin(self.own_ms()), self.others.lock());
+        let times = others.cell_times(own);
+        Some(times.get(cell)?.saturating_sub(*times.get(other)?))
+    }
+
     /// Converts a time that the directory has recorded to the time of this node's cell.
     pub(crate) fn of_directory_ms(&self, at_ms: u64) -> u64 {
         let (own, others) = (self.at_begin(self.own_ms()), self.others.lock());
@@ -204,6 +211,9 @@ mod tests {
             }
             let (in_eu, ahead) = (in_cells(&[eu, eu, eu, main]), wrong as i64 - NOW as i64);
             assert_eq!((in_eu.own_ahead_ms(), in_eu.of_directory_ms(NOW)), (ahead, wrong));
+            let in_jp = in_cells(&[jp, jp, main, eu]);
+            let apart = ["eu/1", "jp/1", "us/1"].map(|cell| in_jp.cell_ahead_ms(cell, MAIN_CELL));
+            assert_eq!(apart, [Some(ahead), Some(0), None]);
 
             let (main, eu) = ((MAIN_CELL, wrong), ("eu/1", NOW));
             assert_eq!(in_cells(&[eu, main, main, main]).now_ms(), NOW);

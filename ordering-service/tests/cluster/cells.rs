@@ -10,9 +10,9 @@ use concordat_proto::{
     catalogue::CATALOGUE_KEY,
     log::v1::Reason,
     ordering::v1::{
-        AddShardsRequest, AssignGroup, BackupRequest, ErasePersonRequest, GetHeadRequest, GetStatusRequest,
-        GiveUpCellRequest, MoveShardRequest, RemoveRequest, RetireCellRequest, RevokeDeviceRequest,
-        TransferLeaderRequest, command::Command, outcome::Outcome,
+        AddLearnerRequest, AddShardsRequest, AssignGroup, BackupRequest, ErasePersonRequest, GetHeadRequest,
+        GetStatusRequest, GiveUpCellRequest, MoveShardRequest, NodeAddress, RemoveRequest, RetireCellRequest,
+        RevokeDeviceRequest, TransferLeaderRequest, command::Command, outcome::Outcome,
     },
 };
 use ordering_service::{
@@ -498,6 +498,30 @@ async fn a_shard_that_has_moved_leaves_nothing_on_its_old_disk_and_is_not_opened
     let (mut admin, folder) = (cluster.admin(1).await, cluster.path().join("backup"));
     let call = async { admin.backup(request(BackupRequest {})).await.map(tonic::Response::into_inner) };
     assert_eq!(backup::save(call, &folder).await.unwrap().0.shards.len(), 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_that_returns_erases_the_shard_that_has_left_its_cell() {
+    let mut cluster = two_cells().await;
+    join(&mut cluster, 3, "eu/1").await;
+    create_in_eu(&cluster, "a-group-that-moves").await;
+    let disk = cluster.path().join("node-3");
+    until("the node has the group", async || is_on_disk(&disk, b"a-group-that-moves")).await;
+    cluster.admin(1).await.remove(RemoveRequest { node_id: 3 }).await.unwrap();
+    cluster.stop_node(3).await;
+    move_shard(&cluster, 2, "main/1", 2).await;
+
+    let config = joining(&cluster, 3, "eu/1").await;
+    let (peer_address, address) = (config.peer_listen.clone(), config.listen.clone());
+    start(&mut cluster, config).await;
+    let node = Some(NodeAddress { node_id: 3, peer_address, address, site: String::new() });
+    cluster.admin(1).await.add_learner(AddLearnerRequest { node, max_lag: 0 }).await.unwrap();
+    let returned = cluster.node(3).node();
+    until("the shard is erased", async || {
+        returned.storage.is_erased(2) && status(returned).shards_to_erase.is_empty()
+    })
+    .await;
     cluster.stop().await;
 }
 

@@ -37,7 +37,7 @@ pub use obligations::covers;
 pub use part::ReportPart;
 pub use rank::{Rank, best_path, ticket};
 pub use report::Report;
-pub use retention::{prunable, prune};
+pub use retention::{delays_retention, prunable, prune};
 pub use site::{SiteRefusal, SiteRules};
 pub use state::{BranchEntry, Candidate, Collecting, Dead, ForkState, Recorded, Registration};
 pub use tree::{BranchRefusal, BranchTree};

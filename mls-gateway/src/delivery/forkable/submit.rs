@@ -15,7 +15,7 @@ use concordat_proto::{
 use futures::FutureExt;
 use group_log::{
     Accepted, Content, EntryKind, StateId, View,
-    fork::{BranchEntry, BranchRefusal, ForkView, Mode, Recorded},
+    fork::{self, BranchEntry, BranchRefusal, ForkView, Mode, Recorded},
     membership::{Change, Doors, Route},
     roster::Sender,
 };
@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Forkable, authorize::Authorized};
 use crate::{
-    attachments::{attach, inline},
+    attachments::{Basis, attach, inline},
     cluster::Final,
     delivery::{Delivery, Queued, Submission},
     demls::{
@@ -125,7 +125,7 @@ impl Forkable {
                     sleep(pause).await;
                 }
                 Some(Answered::NeedsTree) => {
-                    group.keeps_every_tree.store(true, Ordering::Relaxed);
+                    group.has_retention.store(true, Ordering::Relaxed);
                     let infos = prepared.looked.group_infos.as_ref();
                     attach(
                         &mut prepared.submission,
@@ -252,14 +252,22 @@ impl Forkable {
         if let Some(infos) = &looked.group_infos {
             delivery.meter.tree(&entry.author, infos)?;
             match self.takes_attachments(delivery).await {
-                true if group.keeps_every_tree.load(Ordering::Relaxed) => {
-                    attach(&mut submission, infos, None)?
+                true => {
+                    let basis = looked.basis.as_ref().filter(|basis| self.may_build_on(basis));
+                    attach(&mut submission, infos, basis)?
                 }
-                true => attach(&mut submission, infos, looked.basis.as_ref())?,
                 false => inline(&mut submission, infos.whole()?)?,
             }
         }
         Ok(Prepared { _waits: waits, entry, looked, unchecked, submission, after_seq })
+    }
+
+    /// Saves the round trip in which the cluster would ask for the tree.
+    fn may_build_on(&self, basis: &Basis) -> bool {
+        let is_harmless = |checkpoint: &u64| {
+            matches!(fork::delays_retention(&self.copy.rows, *checkpoint, None), Ok(false))
+        };
+        !self.copy.has_retention.load(Ordering::Relaxed) || basis.entries.first().is_some_and(is_harmless)
     }
 
     /// No branch waits for the cluster's answer to that.

@@ -17,7 +17,7 @@ use concordat_proto::{
     raft::v1::SubmitRequest,
 };
 use futures::StreamExt;
-use group_log::{GroupKind, Head};
+use group_log::GroupKind;
 use prost::Message;
 use service_kit::traces::{self, Stage};
 use tokio::{
@@ -246,7 +246,7 @@ impl Admission {
             Ok(Some(outcome)) => Look::decided(outcome),
             Ok(None) if self.lacks_needed_tree(shard, group) => {
                 let message =
-                    "retention truncates the log of this group, so each commit must include its ratchet tree";
+                    "retention truncates the log of this group, so this commit must include its ratchet tree";
                 Look::refuse(convert::refused(Reason::Malformed, message, [(NEEDS_TREE, "true".to_owned())]))
             }
             Ok(None) => {
@@ -283,15 +283,20 @@ impl Admission {
 
     /// Where retention cannot pass the newest checkpoint, it would wait for the next one.
     fn lacks_needed_tree(&self, shard: &SharedShard, commit: &GroupSubmission) -> bool {
-        let is_shortened = |head: Head| {
-            (self.node.config.keeping.is_limited() || head.policy.has_retention())
-                && match head.kind {
-                    GroupKind::Mls => !feature_level::is_active(shard, feature_level::SPARED_COMMITS),
-                    _ => feature_level::is_active(shard, DEMLS_RETENTION),
-                }
+        let Some(&checkpoint) = commit.attachments.as_ref().and_then(|of| of.basis.first()) else {
+            return false;
         };
-        commit.attachments.as_ref().is_some_and(|attachments| !attachments.basis.is_empty())
-            && shard.reader().head(&commit.group_id).is_ok_and(|head| head.is_some_and(is_shortened))
+        let Ok(Some(head)) = shard.reader().head(&commit.group_id) else { return false };
+        let keeping = &self.node.config.keeping;
+        if !keeping.is_limited() && !head.policy.has_retention() {
+            return false;
+        }
+        if head.kind == GroupKind::Mls {
+            return !feature_level::is_active(shard, feature_level::SPARED_COMMITS);
+        }
+        let max_entries = keeping.limits.of_group(&head.policy, &keeping.most).max_entries;
+        feature_level::is_active(shard, DEMLS_RETENTION)
+            && shard.reader().delays_retention(&commit.group_id, checkpoint, max_entries).unwrap_or(true)
     }
 
     fn admit(&self, submission: Waiting, sink: Sink, admitted: &mut Admitted) {

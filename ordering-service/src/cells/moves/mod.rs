@@ -44,8 +44,11 @@ pub(crate) async fn start(node: &Node, mut request: MoveShardRequest) -> Result<
         let (before, nodes) = (catalogue.shard(shard).cloned(), nodes_of(node, cell));
         let disks: Vec<_> = nodes.iter().map(|(id, info, _)| (*id, disk_of(info))).collect();
         rules::start(catalogue, &request, &disks)?;
-        if before.is_none_or(|before| before.transfer.is_some() || before.cell == cell) {
+        let Some(before) = before.filter(|before| before.transfer.is_none() && before.cell != cell) else {
             return Ok(());
+        };
+        if let Some(problem) = clocks_ahead(node, cell, &before.cell) {
+            return Err(problem);
         }
         // A move that cannot proceed would block other moves, and turning it back bars the new cell's disks from the shard.
         let responding = responding(node);
@@ -105,6 +108,17 @@ fn disk_of(info: &NodeInfo) -> Bytes {
     Bytes::copy_from_slice(&info.disk_id)
 }
 
+/// Retention goes by the clocks of a shard's cell, so a cell whose clocks are ahead would delete entries early.
+fn clocks_ahead(node: &Node, to: &str, from: &str) -> Option<String> {
+    let ahead_ms = u64::try_from(node.clock.cell_ahead_ms(to, from)?).ok()?;
+    (ahead_ms > limits::CLOCK_ERROR_MS).then(|| {
+        format!(
+            "the clocks of cell {to} are {} s ahead of those of cell {from}: synchronize the ones that `admin health` names",
+            ahead_ms / 1000
+        )
+    })
+}
+
 /// Returns what the move waits for, if it does.
 async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, ApiError> {
     // In this order, the directory is known to list every node of the membership that is still in the cluster.
@@ -113,7 +127,13 @@ async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, A
     linearize(node, shard).await?;
     let Some(listed) = moving(node).filter(|listed| listed.shard == shard.id()) else { return Ok(None) };
     let stage = listed.moving().map_or(MoveStage::Unspecified, |(stage, _)| stage);
-    let targets = targets(node, shard, rules::destination_of(&listed)).await;
+    let destination = rules::destination_of(&listed);
+    if stage == MoveStage::Copying
+        && let Some(problem) = clocks_ahead(node, destination, &listed.cell)
+    {
+        return Ok(Some(problem));
+    }
+    let targets = targets(node, shard, destination).await;
     let is_committed = *shard.reader().membership().membership() == membership;
     if !leads(node, shard) || !is_committed || shard.membership() != membership {
         return Ok(None);

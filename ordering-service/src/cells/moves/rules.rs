@@ -123,10 +123,11 @@ pub(crate) fn abandon(catalogue: &mut Catalogue, lost: &str) {
     }
 }
 
-/// Has a restored node erase those of its shards that have moved away since its backup.
-pub(crate) fn leave_foreign(catalogue: &mut Catalogue, node: &CellMember, restored: &[ShardId]) {
-    for shard in catalogue.shards.iter_mut().filter(|shard| restored.contains(&shard.shard)) {
-        if shard.cell != node.cell && has_been_elsewhere(shard) && !shard.left_disks.contains(&node.disk_id) {
+/// Has a node that joins with data erase those of its shards that have moved away since its backup, or since it was removed.
+pub(crate) fn leave_foreign(catalogue: &mut Catalogue, node: &CellMember, stored: &[ShardId]) {
+    for shard in catalogue.shards.iter_mut().filter(|shard| stored.contains(&shard.shard)) {
+        let is_foreign = shard.cell != node.cell && destination_of(shard) != node.cell;
+        if is_foreign && has_been_elsewhere(shard) && !shard.left_disks.contains(&node.disk_id) {
             shard.left_disks.push(node.disk_id.clone());
         }
     }

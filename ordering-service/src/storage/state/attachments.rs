@@ -114,8 +114,10 @@ impl ShardReader {
         if head.kind == group_log::GroupKind::Mls && batch.rules()? >= SPARED_COMMITS {
             return Ok(upto);
         }
-        let Some(last) = record_row(&batch, group, upto)? else { return Ok(0) };
-        let next_commit = epochs::commit_ending(&batch, group, Some(head), last.record.epoch_after)?;
+        if record_row(&batch, group, upto)?.is_none() {
+            return Ok(0);
+        }
+        let next_commit = epochs::commit_after(&batch, group, head, upto)?;
         let mut spared = upto;
         for seq in next_commit.map(|commit| commit.seq).into_iter().chain([needed]) {
             let Some(row) = record_row(&batch, group, seq)? else { return Ok(0) };

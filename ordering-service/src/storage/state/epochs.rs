@@ -38,6 +38,25 @@ pub(super) fn commit_ending(
     commit_at(batch, group, seq).map(Some)
 }
 
+/// The first commit after the entry `seq` that is not void.
+pub(super) fn commit_after(
+    batch: &Batch<'_>,
+    group: &[u8],
+    head: &Head,
+    seq: u64,
+) -> Result<Option<CommitRef>, StorageError> {
+    let epoch = need_record(batch, group, seq)?.record.epoch_after.min(head.epoch);
+    let mut first = commit_ending(batch, group, Some(head), epoch)?;
+    // If the entry was voided, the group has ended earlier epochs again since.
+    for earlier in (head.first_epoch..epoch).rev() {
+        match commit_ending(batch, group, Some(head), earlier)?.filter(|commit| commit.seq > seq) {
+            Some(commit) => first = Some(commit),
+            None => break,
+        }
+    }
+    Ok(first)
+}
+
 /// The first entry after which the group is past `epoch`. After `before` it is not, after `last` it is.
 fn first_after(
     batch: &Batch<'_>,

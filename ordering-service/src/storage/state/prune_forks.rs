@@ -161,6 +161,18 @@ impl ShardReader {
         fork::prunable(&ForkedGroup::new(&batch, group)?).map_err(|error| groups::damaged(&batch, error))
     }
 
+    /// See [`fork::delays_retention`].
+    pub(crate) fn delays_retention(
+        &self,
+        group: &Bytes,
+        checkpoint: u64,
+        max_entries: Option<u64>,
+    ) -> Result<bool, StorageError> {
+        let batch = Batch::new(&self.state)?;
+        fork::delays_retention(&ForkedGroup::new(&batch, group)?, checkpoint, max_entries)
+            .map_err(|error| groups::damaged(&batch, error))
+    }
+
     /// What is kept of the deleted entries of a DeMLS group after `after_seq`. Stops once they are beyond `max_bytes`.
     pub fn pruned_entries(
         &self,

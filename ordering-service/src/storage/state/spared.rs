@@ -1,7 +1,8 @@
 //! The entries of an MLS group that retention has passed, but that are still needed to rebuild a ratchet tree: a checkpoint, and the
 //! commits since. They are no longer part of the log, and go as soon as no commit in the log builds on them.
 //!
-//! Invariant: the tree after every commit in the log can be rebuilt, and no other payload before the start of the log is kept.
+//! Invariant: the tree after every commit in the log that is not void can be rebuilt, and no other payload before the start of the log
+//! is kept.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use super::{
 use crate::storage::{error::StorageError, limits::PAGE_ENTRIES};
 
 /// The entries up to `upto` that later commits build on. A basis grows by one commit at a time until the next checkpoint, so that of the
-/// first commit after `upto` has them all. The newest one is included as well, in case a void lies between them.
+/// first commit after `upto` has them all. A later void returns to that commit at the earliest.
 pub(super) fn needed(
     batch: &Batch<'_>,
     group: &[u8],
@@ -28,18 +29,14 @@ pub(super) fn needed(
                 && matches!(row.place, PayloadRef::Submission { .. })
         }))
     };
-    let Some(last) = record_row(batch, group, upto)? else { return Ok(BTreeSet::new()) };
-    let next_commit = epochs::commit_ending(batch, group, Some(head), last.record.epoch_after)?;
+    let next_commit = epochs::commit_after(batch, group, head, upto)?.map(|commit| commit.seq);
+    let seq = next_commit.unwrap_or(head.group_info_seq);
     let mut needed = BTreeSet::new();
-    for seq in
-        BTreeSet::from_iter(next_commit.map(|commit| commit.seq).into_iter().chain([head.group_info_seq]))
-    {
-        let Some(row) = stored(seq)? else { continue };
-        let attachments = Payloads::new(&batch.rows).payload(group, seq, row.place)?.attachments;
-        for &seq in attachments.iter().flat_map(|of| &of.basis).take(PAGE_ENTRIES) {
-            if seq <= upto && stored(seq)?.is_some() {
-                needed.insert(seq);
-            }
+    let Some(row) = stored(seq)? else { return Ok(needed) };
+    let attachments = Payloads::new(&batch.rows).payload(group, seq, row.place)?.attachments;
+    for &seq in attachments.iter().flat_map(|of| &of.basis).take(PAGE_ENTRIES) {
+        if seq <= upto && stored(seq)?.is_some() {
+            needed.insert(seq);
         }
     }
     Ok(needed)

@@ -133,18 +133,26 @@ async fn another_library_commits_lean_or_whole_and_a_forged_group_info_is_never_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retention_that_a_group_chooses_is_not_held_up_by_its_last_checkpoint() {
+    delete_messages_before_commits(GroupKind::Mls, 1).await;
+    // So many that some commits need no tree.
+    delete_messages_before_commits(GroupKind::Demls, 6).await;
+}
+
+async fn delete_messages_before_commits(kind: GroupKind, retain_entries: u64) {
     let service = Service::start().await;
     let mut others = Vec::new();
     for name in ["bob", "cy", "dan", "eve", "fay", "gus", "hal"] {
         others.push(service.client(name).await);
     }
     let (ann, calls) = (service.client("ann").await, service.transport("ann"));
-    let group = group_of(GroupKind::Mls, &ann, &others.iter().collect::<Vec<_>>()).await;
-    ann.set_policy(&group, mls_client::Policy { retain_entries: 1, ..Default::default() }).await.unwrap();
+    let group = group_of(kind, &ann, &others.iter().collect::<Vec<_>>()).await;
+    ann.set_policy(&group, mls_client::Policy { retain_entries, ..Default::default() }).await.unwrap();
     for _ in 0..3 {
         ann.send(&group, "to be forgotten").await.unwrap();
         let message = ann.sync(&group).await.unwrap().seq;
-        ann.update(&group).await.unwrap();
+        for _ in 0..retain_entries {
+            ann.update(&group).await.unwrap();
+        }
         let cursor = Some(group_log::Cursor::Canonical { seq: message - 1, chain: None }.into());
         let request = ReadEntriesRequest { group_id: group.to_bytes(), cursor, ..Default::default() };
         let deleted = async {

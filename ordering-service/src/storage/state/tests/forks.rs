@@ -460,6 +460,26 @@ fn payloads_of_reports_survive_a_purge_and_travel_in_snapshots() {
 }
 
 #[test]
+fn a_commit_needs_its_tree_only_if_its_checkpoint_would_keep_messages_or_too_many_entries() {
+    let (mut machine, _) = forked();
+    let append = |machine: &mut Machine, content| {
+        let head = machine.reader.head(b"forked").unwrap().unwrap();
+        submit(machine, head.state_id, head.epoch, content, by(1));
+    };
+    let delays = |machine: &Machine, checkpoint, max_entries| {
+        machine.reader.delays_retention(&"forked".into(), checkpoint, max_entries).unwrap()
+    };
+    append(&mut machine, a_message("early"));
+    append(&mut machine, a_commit("checkpoint", &[]));
+    append(&mut machine, a_commit("lean", &[]));
+    assert_eq!(kinds(&machine), ["create", "application", "commit", "commit"]);
+    assert_eq!([1, 3, 4, 5].map(|checkpoint| delays(&machine, checkpoint, None)), [true, false, false, true]);
+    assert_eq!([2, 3].map(|max_entries| delays(&machine, 3, Some(max_entries))), [true, false]);
+    append(&mut machine, a_message("late"));
+    assert!(delays(&machine, 4, None));
+}
+
+#[test]
 fn retention_stops_at_the_stable_state_and_a_report_goes_with_its_last_entry() {
     let (mut machine, first) = forked();
     let prune = |machine: &mut Machine| {

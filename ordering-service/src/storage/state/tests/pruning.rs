@@ -1,6 +1,6 @@
 use concordat_proto::{
     log::v1::Attachments,
-    ordering::v1::{GroupPruned, PruneGroup, UseRules},
+    ordering::v1::{GroupPruned, PruneGroup, ReportCommit, UseRules},
 };
 use group_log::{ChainVerifier, limits::DEDUPE_WINDOW};
 
@@ -182,7 +182,11 @@ fn one_batch_or_many_come_to_the_same() {
 
 /// A lean commit that welcomes bob.
 fn lean(epoch: u64, basis: &[u64]) -> Bytes {
-    let commit = Commit { message: format!("c{epoch}").into(), ..Commit::default() };
+    lean_after_void(epoch, basis, 0)
+}
+
+fn lean_after_void(epoch: u64, basis: &[u64], after_void: u64) -> Bytes {
+    let commit = Commit { message: format!("c{epoch} {after_void}").into(), ..Commit::default() };
     let attachments =
         Attachments { group_info: format!("info {epoch}").into(), basis: basis.to_vec(), basis_bytes: 0 };
     encode(Cmd::Group(GroupSubmission {
@@ -193,6 +197,7 @@ fn lean(epoch: u64, basis: &[u64]) -> Bytes {
         welcome: "welcome".into(),
         recipients: vec![WelcomeRecipient { client_id: "bob".into(), key_package_ref: "package".into() }],
         attachments: Some(attachments.into()),
+        after_void,
         ..GroupSubmission::default()
     }))
 }
@@ -260,4 +265,20 @@ fn retention_passes_a_checkpoint_and_keeps_only_the_commits_that_rebuild_a_tree(
     assert_eq!(stored(&machine), [0; 0]);
     let rows = |tag| machine.dump().iter().filter(|(key, _)| key[0] == tag).count() as u64;
     assert_eq!((rows(0x11), rows(0x2e)), (DEDUPE_WINDOW + 1, 0));
+}
+
+#[test]
+fn retention_that_ends_among_voided_entries_keeps_the_basis_of_the_commit_that_replaces_them() {
+    for upto in 4..=6 {
+        let mut machine = Machine::new(1);
+        machine.apply([encode(Cmd::UseRules(UseRules { rules: SPARED_COMMITS })), create("g")]);
+        machine.apply([lean(0, &[]), lean(1, &[2]), lean(2, &[]), lean(3, &[4])]);
+        let report = ReportCommit { group_id: "g".into(), client_id: "cy".into(), commit_seq: 4, members: 1 };
+        let voided = machine.apply_one(encode(Cmd::ReportCommit(report)));
+        assert!(matches!(voided, Answer::CommitReported(reported) if reported.void_seq == 6));
+        machine.apply([lean_after_void(2, &[2, 3], 6), lean_after_void(3, &[], 6)]);
+        assert_eq!(gone(&machine.apply_one(prune("g", upto))).0, upto);
+        let spared = (1..=upto).filter(|seq| machine.reader.is_spared(b"g", *seq).unwrap());
+        assert_eq!(Vec::from_iter(spared), [2, 3], "up to {upto}");
+    }
 }

@@ -169,6 +169,34 @@ async fn a_site_delivers_its_backlog_to_a_restored_cell_without_the_authors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_needs_a_restart_for_every_cell_still_learns_of_revocations() {
+    let world = World::prepare(Setup::default());
+    let spare =
+        world.cluster.plan_cell(CellOptions { nodes: 1, gateways: 0, ..CellOptions::of("eu") }).unwrap();
+    world.launch().await;
+    let (cluster, main, lost) = (&world.cluster, world.cluster.node(1), &world.eu.nodes[0]);
+    let phone = world.client("gus;device=phone", "main").await;
+    let tablet = world.client("gus;device=tablet", "main").await;
+    let group = phone.create_group(NewGroup::default()).await.unwrap();
+    let backup = world.path("backup");
+    world.admin(lost, &["backup", "--to", &backup]).await;
+    lost.service().kill().await.unwrap();
+    let give_up = ["give-up-cell", "eu/1", "--yes"];
+    until("the cell to be given up", async || cluster.operate(&main, &give_up).await.is_ok()).await;
+    let cluster_id = main.admin().status().await.unwrap().cluster_id;
+    restore(&world, &spare.nodes[0], &["--from", &backup, "--cluster-id", &cluster_id]).await.unwrap();
+    cluster.join(&spare.nodes).unwrap();
+    world.until_healthy(&main).await;
+
+    world.admin(&main, &["retire-cell", "eu/1", "--to", "main/1", "--yes"]).await;
+    // The first one may be the answer to a call from before the move.
+    for (name, device) in [("gus;device=tablet", &tablet), ("gus;device=phone", &phone)] {
+        world.admin(&main, &["revoke", name]).await;
+        world.until_shut_out(device, &group).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn losing_the_cell_of_the_directory_loses_nothing_of_another_cell_and_no_revocation() {
     let world = World::start(Setup::default()).await;
     let (cluster, old_main, old_eu) = (&world.cluster, world.cluster.node(1), &world.eu.nodes[0]);
