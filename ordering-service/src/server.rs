@@ -8,7 +8,7 @@ use std::{
 
 use concordat_proto::{
     FILE_DESCRIPTOR_SET,
-    ordering::v1::{admin_server::AdminServer, ordering_server::OrderingServer},
+    ordering::v1::{admin_server::AdminServer, ordering_server::OrderingServer, probe_server::ProbeServer},
     raft::v1::peers_server::PeersServer,
 };
 use service_kit::{
@@ -30,7 +30,7 @@ use tower::util::MapRequestLayer;
 use crate::{
     api::{
         admin::AdminApi, callers::of_own_cluster, ordering::OrderingApi, peers::PeersApi,
-        prefix::prefix_first, submit::Admission,
+        prefix::prefix_first, probe::ProbeApi, submit::Admission,
     },
     backup, branches,
     cells::{self, restored},
@@ -248,6 +248,9 @@ impl Running {
             .max_decoding_message_size(limits::API_REQUEST_BYTES)
             .max_encoding_message_size(limits::API_REQUEST_BYTES);
         let (gateways, operators) = (only(&node, &[RoleKind::Gateway]), only(&node, &[RoleKind::Operator]));
+        let probe = ProbeServer::new(ProbeApi { stop: node.stop.clone() })
+            .max_decoding_message_size(limits::NAME_BYTES);
+        let probe = InterceptedService::new(probe, gateways.clone());
         let gateways = of_own_cluster(node.clone(), gateways);
         let admin =
             AdminServer::new(AdminApi::new(node)).max_decoding_message_size(limits::API_REQUEST_BYTES);
@@ -265,6 +268,7 @@ impl Running {
             .layer(MapRequestLayer::new(prefix_first))
             .add_service(health)
             .add_service(InterceptedService::new(ordering, gateways))
+            .add_service(probe)
             .add_service(InterceptedService::new(admin, operators));
         let router = match reflection() {
             Ok(reflection) => router.add_service(reflection),

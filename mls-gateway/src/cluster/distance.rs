@@ -10,8 +10,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use concordat_proto::ordering::v1::LocateRequest;
-use tokio::time::{Instant, sleep, timeout};
+use concordat_proto::ordering::v1::{EchoRequest, EchoResponse, LocateRequest, probe_client::ProbeClient};
+use service_kit::channel::Channel;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
 
 use super::pool::NodeClient;
 use crate::limits::{
@@ -63,17 +69,60 @@ impl Distance {
     }
 }
 
+/// Sends questions to one node over a stream, where each costs a quarter of the bytes of a call.
+pub(super) struct Prober {
+    probe: ProbeClient<Channel>,
+    ordering: NodeClient,
+    open: Option<(mpsc::Sender<EchoRequest>, Streaming<EchoResponse>)>,
+    /// The node is too old for the stream. It is tried again after a failure, which an upgrade causes.
+    needs_calls: bool,
+}
+
+impl Prober {
+    pub(super) fn new(channel: Channel, ordering: NodeClient) -> Self {
+        Self { probe: ProbeClient::new(channel), ordering, open: None, needs_calls: false }
+    }
+
+    async fn ask(&mut self) -> Result<(), Status> {
+        if self.needs_calls {
+            // Whatever the answer is: the question costs the node a look into an index.
+            let request = LocateRequest { group_id: Bytes::from_static(&[0]), ..Default::default() };
+            return self.ordering.locate(request).await.map(drop).inspect_err(|_| self.needs_calls = false);
+        }
+        let answer = self.echo().await;
+        self.needs_calls = answer.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
+        answer
+    }
+
+    async fn echo(&mut self) -> Result<(), Status> {
+        let ended = || Status::unavailable("the node has ended the stream");
+        // Taken out, so that a timeout drops the stream, and its late answer is not taken for the next one.
+        let (questions, mut answers) = match self.open.take() {
+            Some((questions, answers)) => {
+                questions.try_send(EchoRequest {}).map_err(|_| ended())?;
+                (questions, answers)
+            }
+            None => {
+                let (questions, stream) = mpsc::channel(1);
+                questions.try_send(EchoRequest {}).map_err(|_| ended())?;
+                (questions, self.probe.echo(ReceiverStream::new(stream)).await?.into_inner())
+            }
+        };
+        answers.message().await?.ok_or_else(ended)?;
+        self.open = Some((questions, answers));
+        Ok(())
+    }
+}
+
 /// Measures for as long as it runs: a few times soon, then now and then, for the first may have been held up.
-pub(crate) async fn measure(distance: Arc<Distance>, mut client: NodeClient) {
-    // Whatever the answer is: the question costs the node a look into an index.
-    let request = LocateRequest { group_id: Bytes::from_static(&[0]), ..Default::default() };
+pub(super) async fn measure(distance: Arc<Distance>, mut prober: Prober) {
     let mut answers = 0_u32;
     loop {
         let begun = Instant::now();
-        let answered = timeout(CONNECT_TIMEOUT, client.locate(request.clone())).await;
+        let answered = timeout(CONNECT_TIMEOUT, prober.ask()).await;
         distance.asked(answered.is_ok());
         let pause = match answered {
-            Ok(Ok(_)) => {
+            Ok(Ok(())) => {
                 // The first one waits for the connection.
                 if answers > 0 {
                     distance.note(begun.elapsed());

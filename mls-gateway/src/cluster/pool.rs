@@ -21,7 +21,7 @@ use tonic::{Response, Streaming, service::interceptor::InterceptedService, trans
 use super::{
     binding::{Binding, NameCluster, despite_restores},
     clones::Clones,
-    distance::{self, Distance},
+    distance::{self, Distance, Prober},
     modes::Modes,
     quorum::QuorumBoard,
     submit_stream::{Leads, SubmitQueue},
@@ -136,7 +136,8 @@ impl Pool {
             return None;
         }
         let (mut node, watch) = self.make_node(address)?;
-        let measuring = distance::measure(Arc::clone(&node.distance), node.client.clone());
+        let prober = Prober::new(watch.channel.clone(), node.client.clone());
+        let measuring = distance::measure(Arc::clone(&node.distance), prober);
         node._tasks.extend([tokio::spawn(watch.run()), tokio::spawn(measuring)].map(AbortOnDropHandle::new));
         let node = Arc::new(node);
         nodes.insert(address.to_owned(), Arc::clone(&node));
@@ -195,7 +196,7 @@ impl Pool {
         let watch = QuorumWatch {
             pool: Arc::downgrade(self),
             address: address.to_owned(),
-            client: OrderingClient::new(channel),
+            channel,
             distance: Arc::clone(&distance),
             watcher: self.watcher.clone(),
             connect_timeout: self.timeouts.connect,
@@ -349,8 +350,7 @@ impl Pool {
 pub(super) struct QuorumWatch {
     pool: std::sync::Weak<Pool>,
     address: String,
-    /// Names no cluster: nodes of any cluster answer, and say which is theirs.
-    client: OrderingClient<Channel>,
+    channel: Channel,
     distance: Arc<Distance>,
     watcher: Option<Watcher>,
     connect_timeout: std::time::Duration,
@@ -388,7 +388,9 @@ impl QuorumWatch {
             request.get_mut().gateway_id = Bytes::copy_from_slice(&id.0);
             clones.introduce(request.metadata_mut());
         }
-        timeout(self.connect_timeout, self.client.clone().watch_quorum(request)).await.ok()?.ok()
+        // It names no cluster: nodes of any cluster answer, and say which is theirs.
+        let mut client = OrderingClient::new(self.channel.clone());
+        timeout(self.connect_timeout, client.watch_quorum(request)).await.ok()?.ok()
     }
 
     async fn listen(&self, mut states: Streaming<QuorumState>) {

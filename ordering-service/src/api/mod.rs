@@ -7,6 +7,7 @@ pub(crate) mod find;
 pub(crate) mod ordering;
 pub(crate) mod peers;
 pub(crate) mod prefix;
+pub(crate) mod probe;
 pub(crate) mod read;
 mod site_copy;
 pub(crate) mod submit;

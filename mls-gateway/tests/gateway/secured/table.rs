@@ -12,6 +12,8 @@ pub enum Server {
     Peers,
     /// Nodes, to gateways.
     Ordering,
+    /// Nodes, to gateways that measure their distance.
+    Probe,
     /// Nodes, to operators.
     Admin,
     /// Gateways, to gateways.
@@ -31,7 +33,7 @@ impl Server {
     pub fn role(self) -> RoleKind {
         match self {
             Self::Peers => RoleKind::Node,
-            Self::Ordering | Self::Relay | Self::Mesh => RoleKind::Gateway,
+            Self::Ordering | Self::Probe | Self::Relay | Self::Mesh => RoleKind::Gateway,
             Self::Admin => RoleKind::Operator,
             Self::Gateway | Self::People | Self::Dimls => RoleKind::Client,
         }
@@ -46,6 +48,7 @@ impl Server {
         match self {
             Self::Peers => "concordat.raft.v1.Peers",
             Self::Ordering => "concordat.ordering.v1.Ordering",
+            Self::Probe => "concordat.ordering.v1.Probe",
             Self::Admin => "concordat.ordering.v1.Admin",
             Self::Relay => "concordat.relay.v1.Relay",
             Self::Gateway => "concordat.gateway.v1.Gateway",
@@ -126,6 +129,7 @@ pub const ROWS: &[Row] = &[
     row(Server::Ordering, "WatchDirectory"),
     row(Server::Ordering, "SendSignal"),
     row(Server::Ordering, "WatchQuorum"),
+    row(Server::Probe, "Echo"),
     row(Server::Admin, "Bootstrap"),
     row(Server::Admin, "AddLearner"),
     row(Server::Admin, "Promote"),
