@@ -154,7 +154,7 @@ fn invitations_with_large_trees_keep_no_state_and_can_still_be_answered() {
             ann.sync().await.unwrap();
             assert_eq!(texts(&ann.handle(small.id().clone())), ["small"]);
             assert_eq!(ann.invitations().unwrap().len(), groups.len() + 1);
-            groups.retain(|group| ann.client().group(logged(group)).unwrap().retained_states == 0);
+            groups.retain(|group| is_dormant(&ann, group));
             let [accepted, answered, declined, withdrawn, posted_to, deleted, ..] = &groups[..] else {
                 panic!("{} are dormant", groups.len())
             };
@@ -194,6 +194,74 @@ fn invitations_with_large_trees_keep_no_state_and_can_still_be_answered() {
             assert!(!declined.state().unwrap().members.contains(&"ann".to_owned()));
         });
     }
+}
+
+fn is_dormant(app: &App, group: &Group) -> bool {
+    app.client().group(logged(group)).unwrap().retained_states == 0
+}
+
+/// Uses up the inviter's share of a device, and returns a dormant invitation.
+async fn fill_up(inviter: &App, device: &App, new: impl Fn() -> NewGroup) -> Group {
+    for _ in 0..20 {
+        let group = inviter.create(new()).await.unwrap();
+        say(&group, "early").await;
+        inviter.client().commit(logged(&group), large_addition()).await.unwrap();
+        device.sync().await.unwrap();
+        if is_dormant(device, &group) {
+            return group;
+        }
+    }
+    panic!("no invitation is dormant")
+}
+
+#[test]
+fn no_state_is_dropped_that_another_device_has_accepted_and_no_answer_outlives_its_invitation() {
+    for kind in KINDS {
+        simulate(async |service| {
+            let eve = idle(service, "eve", Invitations::Accept).await;
+            let phone = idle(service, "bob;device=phone", Invitations::Ask).await;
+            let laptop = idle(service, "bob;device=laptop", Invitations::Ask).await;
+            let new = || NewGroup { kind, members: vec!["bob".into()], ..NewGroup::default() };
+            let on = |device: &App, group: &Group| device.handle(group.id().clone());
+            let grows = eve.create(new()).await.unwrap();
+            let dormant = fill_up(&eve, &laptop, new).await;
+            assert_eq!(texts(&on(&laptop, &dormant)), [""; 0], "it would miss their deletion");
+
+            phone.sync().await.unwrap();
+            on(&phone, &grows).accept().unwrap();
+            phone.flush_changes().await.unwrap();
+            eve.client().commit(logged(&grows), large_addition()).await.unwrap();
+            say(&grows, "large").await;
+            laptop.client().sync(logged(&grows)).await.unwrap();
+            assert_eq!(texts(&on(&laptop, &grows)), ["large"]);
+
+            // The call stores the change, and is dropped before it reaches the gateway.
+            assert!(laptop.client().decline(logged(&dormant)).now_or_never().is_none());
+            dormant.remove(&["bob"]).await.unwrap();
+            dormant.invite(&["bob"]).await.unwrap();
+            let (seq, sent) =
+                (service.log(logged(&dormant)).len(), laptop.client().sync(logged(&dormant)).await);
+            laptop.flush_changes().await.unwrap();
+            assert_eq!(service.log(logged(&dormant)).len(), seq, "{sent:?}");
+        });
+    }
+}
+
+#[test]
+fn a_running_client_joins_when_the_user_posts_to_an_invitation_that_another_task_has_made_dormant() {
+    simulate(async |service| {
+        let eve = idle(service, "eve", Invitations::Accept).await;
+        let bob = idle(service, "bob", Invitations::Ask).await;
+        fill_up(&eve, &bob, || NewGroup { members: vec!["bob".into()], ..NewGroup::default() }).await;
+        bob.start().await.unwrap();
+        let group = eve.create(NewGroup::default()).await.unwrap();
+        eve.client().commit(logged(&group), large_addition()).await.unwrap();
+        group.invite(&["bob"]).await.unwrap();
+        until("the invitation is dormant", || is_invited(&bob, &group) && is_dormant(&bob, &group)).await;
+        sleep(Duration::from_secs(1)).await;
+        bob.handle(group.id().clone()).post("hello").await.unwrap();
+        until("bob has joined", || !is_dormant(&bob, &group)).await;
+    });
 }
 
 #[test]

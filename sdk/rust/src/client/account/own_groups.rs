@@ -240,9 +240,10 @@ impl Account<'_> {
         Ok(groups.filter_map(with_record).collect())
     }
 
-    /// What the service says about the person in one group.
-    pub(crate) async fn own_group(&self, group: &GroupId) -> Result<Option<OwnGroup>, Error> {
-        Ok(self.own_groups(Cells::Reachable).await?.groups.remove(group))
+    /// What the service says about the person in one group, and whether all cells have answered.
+    pub(crate) async fn own_group(&self, group: &GroupId) -> Result<(Option<OwnGroup>, bool), Error> {
+        let mut listed = self.own_groups(Cells::Reachable).await?;
+        Ok((listed.groups.remove(group), listed.missing_cells.is_empty()))
     }
 
     async fn join_missing(&self, mut listed: BTreeMap<GroupId, OwnGroup>) -> Result<Vec<GroupId>, Error> {

@@ -162,16 +162,21 @@ impl GroupDriver<'_> {
         let is_open = |record: &GroupRecord| {
             record.unconfirmed && !is_on_branch(record) && (record.has_ended() || record.has_lost_its_place())
         };
-        if self.record().is_ok_and(|record| is_open(&record)) { self.ask_for_answer().await } else { Ok(()) }
+        if self.record().is_ok_and(|record| is_open(&record)) {
+            self.ask_for_answer().await?;
+        }
+        Ok(())
     }
 
-    /// Asks the service for the answer to this group's invitation. Fails only if that may succeed later.
-    pub(super) async fn ask_for_answer(&self) -> Result<(), Error> {
+    /// Asks the service for the answer to this group's invitation, and applies it. Returns false if the group may be in a cell that is
+    /// unavailable. Fails only if asking may succeed later.
+    pub(super) async fn ask_for_answer(&self) -> Result<bool, Error> {
         let record = self.record()?;
         match self.account().own_group(self.group).await {
-            Ok(Some(own)) => self.apply_listed(&own, &record),
+            Ok((Some(own), _)) => self.apply_listed(&own, &record).map(|()| true),
+            Ok((None, is_complete)) => Ok(is_complete),
             Err(error) if error.is_temporary() => Err(error),
-            _ => Ok(()),
+            Err(_) => Ok(true),
         }
     }
 
@@ -244,6 +249,6 @@ fn is_same_stay(one: &GroupRecord, other: &GroupRecord) -> bool {
 }
 
 /// Whether the client has been a member on a branch only. Its position in the log is then before its stay.
-fn is_on_branch(record: &GroupRecord) -> bool {
+pub(super) fn is_on_branch(record: &GroupRecord) -> bool {
     record.fork.as_ref().is_some_and(|fork| fork.only_way_in().is_some())
 }

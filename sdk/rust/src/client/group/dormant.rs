@@ -1,18 +1,24 @@
 //! [Dormant](crate::store::GroupRecord::is_dormant) invitations: when one begins, and how it ends if the client cannot join.
+//!
+//! Invariant: a state is dropped for its size only after the service has said that no device has accepted the invitation. Only that state
+//! decrypts the messages since.
 
 use concordat_proto::{gateway::v1::GetHeadRequest, log::v1::Reason};
 
-use super::{GroupDriver, welcome::is_outage};
+use super::{GroupDriver, consent::is_on_branch, welcome::is_outage};
 use crate::{
+    client::{Retries, Scope},
     error::Error,
     store::{bounds, conversations},
 };
 
 impl GroupDriver<'_> {
+    /// The service knows no answer to an invitation on a branch, and would refuse its external commit.
     fn is_over_limit(&self) -> Result<bool, Error> {
         Ok(self.account().asks()
-            && self.record()?.unconfirmed
-            && self.with_store(|store| bounds::is_state_over_limit(store.db(), self.group))?)
+            && self.record().is_ok_and(|record| record.unconfirmed && !is_on_branch(&record))
+            && self.with_store(|store| bounds::is_state_over_limit(store.db(), self.group))?
+            && self.with(|work| Ok(work.may_drop_state()))?)
     }
 
     /// Returns false if the group is no invitation, or the user has asked for something in it.
@@ -21,28 +27,34 @@ impl GroupDriver<'_> {
             .with(|work| if work.may_drop_state() { work.drop_state().map(|()| true) } else { Ok(false) })?;
         if is_dropped {
             self.with_store(|store| conversations::set_trimmed(store.db(), &self.group.into()))?;
+            self.client.announce(self.group, Scope::State);
         }
         Ok(is_dropped)
     }
 
-    /// Drops the MLS state of an unanswered invitation if it is over the limit.
-    pub(super) fn limit_invitation(&self) -> Result<(), Error> {
-        if self.is_over_limit()? {
-            self.make_dormant()?;
+    /// Drops the MLS state of an unanswered invitation if it is over the limit. Without the service, that waits for the next entry.
+    pub(super) async fn limit_invitation(&self, retries: Retries) -> Result<(), Error> {
+        if !self.is_over_limit()? {
+            return Ok(());
         }
-        Ok(())
+        match Box::pin(self.client.context(retries).driver(self.group).ask_for_answer()).await {
+            Ok(true) => self.make_dormant().map(drop),
+            Err(error) if error.is_storage() => Err(error),
+            Ok(false) | Err(_) => Ok(()),
+        }
     }
 
-    /// Like [`limit_invitation`](Self::limit_invitation), after a Welcome. Another device may have accepted the invitation long ago, and
-    /// only this state decrypts the messages since.
-    pub(super) async fn limit_new_invitation(&self, is_in_log: bool) -> Result<(), Error> {
-        if is_in_log
-            && self.is_over_limit()?
-            && let Err(error) = self.ask_for_answer().await
-        {
-            tracing::debug!(%error, "the answer to a large invitation is unknown");
+    /// Completes when another task has dropped the state, even if the user has answered since. No entry need follow that.
+    pub(super) async fn until_invitation_loses_state(&self) {
+        let state = self.state();
+        loop {
+            let changed = state.changed.notified();
+            match self.record() {
+                Ok(record) if record.inviter.is_some() && record.has_lost_its_place() => return,
+                Ok(record) if record.unconfirmed => changed.await,
+                _ => std::future::pending().await,
+            }
         }
-        self.limit_invitation()
     }
 
     /// Finds out whether a dormant invitation was withdrawn, or its group deleted.

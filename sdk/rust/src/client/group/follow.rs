@@ -20,7 +20,7 @@ use service_kit::backoff::Backoff;
 
 use super::{GroupDriver, voids::voided};
 use crate::{
-    client::listen::ListenHandle,
+    client::{Retries, listen::ListenHandle},
     error::Error,
     groups::{
         common::wire,
@@ -134,6 +134,7 @@ impl GroupDriver<'_> {
                 batch.push(Followed { entry: log_entry(entry, bodies)?, owed_leaves, accepted_ms });
             }
             self.apply_batch(&batch)?;
+            self.limit_invitation(Retries::Never).await?;
         }
         Ok(())
     }
@@ -202,7 +203,7 @@ impl GroupDriver<'_> {
     }
 
     /// Processes branch entries.
-    fn deliver_branches(&self, events: Vec<BranchEvent>, progress: &Progress) -> Result<(), Error> {
+    async fn deliver_branches(&self, events: Vec<BranchEvent>, progress: &Progress) -> Result<(), Error> {
         if events.is_empty() {
             return Ok(());
         }
@@ -229,7 +230,8 @@ impl GroupDriver<'_> {
                 work.fork.delivered = Some(Delivered { gateway, entry: last.id().0 });
             }
             Ok(())
-        })
+        })?;
+        self.limit_invitation(Retries::Never).await
     }
 
     pub(super) async fn subscribe(&self) -> Result<CallStream<SubscribeResponse>, Error> {
@@ -293,14 +295,19 @@ impl GroupDriver<'_> {
         self.learn_provenance().await?;
         let mut progress = Progress::new(&self.record()?);
         let mut stream = self.subscribe_shared(handle, self.subscription()?).await?;
-        while let Some(first) = stream.next().await {
+        loop {
+            let first = tokio::select! {
+                biased;
+                first = stream.next() => first,
+                () = self.until_invitation_loses_state() => None,
+            };
+            let Some(first) = first else { return Ok(()) };
             self.process_batch(first, &mut stream, &mut progress).await?;
             backoff.reset();
             if !self.follows() {
                 return Ok(());
             }
         }
-        Ok(())
     }
 
     /// Processes the events that have arrived.
@@ -317,7 +324,7 @@ impl GroupDriver<'_> {
             match item.map(|response| response.event) {
                 Ok(Some(StreamEvent::Entry(entry))) => {
                     // The order matters, because the log may decide about a branch entry.
-                    self.deliver_branches(std::mem::take(&mut on_branches), progress)?;
+                    self.deliver_branches(std::mem::take(&mut on_branches), progress).await?;
                     entries.push(entry);
                 }
                 Ok(Some(StreamEvent::BranchEntry(event))) => {
@@ -339,7 +346,7 @@ impl GroupDriver<'_> {
             }
         }
         self.deliver(entries).await?;
-        self.deliver_branches(on_branches, progress)?;
+        self.deliver_branches(on_branches, progress).await?;
         progress.caught_up |= caught_up;
         failed.map_or(Ok(()), |error| Err(error.into()))
     }

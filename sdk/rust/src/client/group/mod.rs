@@ -175,17 +175,16 @@ impl<'c> GroupDriver<'c> {
         durability: Durability,
         work: impl FnOnce(&mut Work<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let (result, may_have_grown) = self.with_store(|store| {
+        self.with_store(|store| {
             let mut groups = lock(&self.groups().open);
             let open = groups.take(self.group);
-            let (result, may_drop_state, (saved, open)) = store.transaction_with(durability, |db| {
+            let (result, (saved, open)) = store.transaction_with(durability, |db| {
                 let mut loaded =
                     Work::load(db, self.crypto(), self.group, open)?.ok_or(Error::UnknownGroup)?;
                 self.mark_attended(Some(self.group), &mut loaded.intents);
                 let result = work(&mut loaded)?;
-                Ok::<_, Error>((result, loaded.may_drop_state(), loaded.suspend(db)?))
+                Ok::<_, Error>((result, loaded.suspend(db)?))
             })?;
-            let may_have_grown = may_drop_state && saved.changed;
             if saved.changed || !saved.events.is_empty() {
                 self.timelines().note_next_expiry(store);
             }
@@ -193,12 +192,8 @@ impl<'c> GroupDriver<'c> {
                 groups.put(self.group.clone(), open);
             }
             self.publish_saved(saved, false);
-            Ok::<_, Error>((result, may_have_grown))
-        })?;
-        if may_have_grown {
-            self.limit_invitation()?;
-        }
-        Ok(result)
+            Ok(result)
+        })
     }
 
     /// Like [`with`](Self::with), for operations that only a DeMLS group has.

@@ -16,6 +16,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{
     GroupDriver,
+    consent::is_on_branch,
     drive::{Flow, Run},
 };
 use crate::{
@@ -141,6 +142,13 @@ impl GroupDriver<'_> {
         // No secret of a group that is in use is deleted because a gateway says so. An app that does not ask may never confirm its groups.
         let is_unanswered = before.unconfirmed && self.account().asks();
         let is_invitee = before.inviter.is_some() && (is_unanswered || is_first_join);
+        // This client cannot read that its invitation has ended, and must not carry its answer into the next one.
+        if is_invitee && self.account().asks() && !is_on_branch(&before) {
+            Box::pin(self.ask_for_answer()).await?;
+            if self.record()?.has_ended() {
+                return Ok(());
+            }
+        }
         match self.begin_to_join(reason, before.inviter.clone().filter(|_| before.unconfirmed)).await {
             Ok(()) => Ok(()),
             Err(error) if is_invitee && self.end_if_out(&error)? => Ok(()),

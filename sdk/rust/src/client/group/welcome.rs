@@ -270,7 +270,7 @@ impl GroupDriver<'_> {
         if !used_up {
             self.key_packages().retire_key_packages()?;
         }
-        self.limit_new_invitation(welcome.seq > 0).await?;
+        self.limit_invitation(self.retries).await?;
         if self.record()?.is_dormant() {
             return if is_removed { self.find_removed().map(|()| false) } else { Ok(true) };
         }

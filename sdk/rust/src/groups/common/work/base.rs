@@ -218,7 +218,8 @@ impl Base {
             )?;
         }
         if changed || !self.events.is_empty() || !self.admins.is_empty() {
-            if self.record.is_declined && self.record.unconfirmed {
+            // A dormant invitation would miss the edits and deletions of its messages.
+            if (self.record.is_declined && self.record.unconfirmed) || self.record.is_dormant() {
                 timeline::forget_stay(db, &group)?;
             }
             self.admins.into_iter().try_for_each(|(seq, devices)| admins::write(db, &group, seq, devices))?;
