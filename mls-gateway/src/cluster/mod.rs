@@ -158,6 +158,7 @@ impl Cluster {
 
     /// Fails if this gateway knows that it does not reach the quorum of a shard by itself.
     pub(crate) fn check_mode(&self, shard: u32) -> Result<(), GatewayError> {
+        self.board.cells.check_not_lost(shard)?;
         match self.modes.of(shard) {
             Mode::Unavailable => Err(self.no_quorum()),
             Mode::Ordered | Mode::Suspect { .. } => Ok(()),

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::Delivery;
 use crate::{
     cluster::Final,
-    demls::{Registry, StoredEntry},
+    demls::{Group, Registry, StoredEntry},
     error::GatewayError,
     limits::{DIRECTORY_SHARD, REPORTS_AT_ONCE, SITE_RETRY_PAUSE, SITE_RETRY_PAUSE_MAX},
 };
@@ -44,12 +44,12 @@ impl Delivery {
         let (paths, mut backoff) = (registry.paths(), Backoff::new(SITE_RETRY_PAUSE, SITE_RETRY_PAUSE_MAX));
         let (mut waiting, mut direct, mut reach) =
             (registry.provisional.subscribe(), paths.direct_changes(), paths.relay.changes());
+        let (cells, mut catalogues) = (&self.cluster.board.cells, self.cluster.board.cells.changes());
         loop {
             let groups = waiting.borrow_and_update().clone();
-            let judge = |id: &GroupId| {
-                self.cluster.board.cells.shard_by_tag(id.as_bytes()).unwrap_or(DIRECTORY_SHARD)
-            };
-            let is_due = groups.iter().any(|id| paths.reaches_quorum(judge(id)));
+            let judge = |id: &GroupId| cells.shard_by_tag(id.as_bytes()).unwrap_or(DIRECTORY_SHARD);
+            let is_due =
+                groups.iter().map(judge).any(|shard| paths.reaches_quorum(shard) || cells.is_lost(shard));
             if is_due {
                 stream::iter(groups)
                     .for_each_concurrent(REPORTS_AT_ONCE, |id| self.try_to_confirm(registry, id))
@@ -62,6 +62,7 @@ impl Delivery {
                 _ = waiting.changed() => {}
                 _ = direct.changed() => {}
                 _ = reach.changed() => {}
+                _ = catalogues.changed() => {}
             }
         }
     }
@@ -85,6 +86,9 @@ impl Delivery {
         let Some(StoredEntry { entry, .. }) = group.rows.entry(1)? else {
             return Ok(registry.deleted(id).await?);
         };
+        if self.cluster.board.cells.is_lost(group.shard) {
+            return close(registry, &group, "its cell was lost and retired").await;
+        }
         let malformed = || GatewayError::Protocol("a create lacks its author or its content");
         let author = group_log::ClientId::new(entry.author).map_err(|_| malformed())?;
         let content = entry.content.and_then(|content| content.content).ok_or_else(malformed)?;
@@ -110,11 +114,15 @@ impl Delivery {
                 _ => "another group has, or has had, its id",
             },
         };
-        tracing::warn!("closing a group that this site created, because {why}");
-        let message = format!(
-            "this group was created while its site was disconnected, and has ended because {why}; create a new one"
-        );
-        let facts = [(DELETED_FACT, "true".to_owned()), (NOT_CREATED, why.to_owned())];
-        registry.refuse(&group, refused(Reason::GroupClosed, message, facts)).await
+        close(registry, &group, why).await
     }
+}
+
+async fn close(registry: &Registry, group: &Arc<Group>, why: &str) -> Result<(), GatewayError> {
+    tracing::warn!("closing a group that this site created, because {why}");
+    let message = format!(
+        "this group was created while its site was disconnected, and has ended because {why}; create a new one"
+    );
+    let facts = [(DELETED_FACT, "true".to_owned()), (NOT_CREATED, why.to_owned())];
+    registry.refuse(group, refused(Reason::GroupClosed, message, facts)).await
 }

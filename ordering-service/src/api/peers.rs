@@ -168,6 +168,8 @@ impl Peers for PeersApi {
                 .filter(|shard| shard.is_served() || shard.progress().last.is_some())
                 .map(|shard| shard.id())
                 .collect(),
+            room_bytes: self.node.storage.room_bytes().ok(),
+            shard_bytes: self.node.storage.shard_bytes().into_iter().collect(),
             timing: self.node.config.timing.to_string(),
             node_id: self.node.identity.node_id,
             disk_id: self.node.identity.disk_id.to_vec().into(),

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use concordat_proto::{
     catalogue::MAIN_CELL,
     ordering::v1::{
-        AddShardsRequest, Catalogue, CellMember, Command, GiveUpCellRequest, RetireCellRequest, command,
-        outcome::Outcome,
+        AddShardsRequest, Catalogue, CellMember, CellState, Command, GiveUpCellRequest, RetireCellRequest,
+        command, outcome::Outcome,
     },
     raft::v1::{AddLearner, Voters, administer_request::Change},
 };
@@ -14,7 +14,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     CellName, catch_up, cell_of, member,
-    moves::rules::leave_foreign,
+    moves::{
+        self,
+        rules::{end_without_leader, leave_foreign},
+    },
     observe,
     rules::{self, Candidate, Rejection},
     shards_of, silence,
@@ -231,6 +234,11 @@ pub(crate) async fn give_up(node: &Node, request: GiveUpCellRequest) -> Result<(
     let cell = cell.as_str();
     let members = || nodes_of(node, cell).into_iter().map(|(id, ..)| id).collect::<BTreeSet<_>>();
     catch_up(node).await?;
+    if current(node).cell(cell).is_some_and(|cell| cell.state() == CellState::Retired) {
+        return Err(ApiError::Precondition(format!(
+            "cell {cell} was retired, so there is nothing to give up"
+        )));
+    }
     // A wrong name fails before the wait.
     rules::give_up(&mut current(node), cell, !request.without_backup).map_err(ApiError::Precondition)?;
     let lost = members();
@@ -240,7 +248,8 @@ pub(crate) async fn give_up(node: &Node, request: GiveUpCellRequest) -> Result<(
     }
     let rule = |catalogue: &mut Catalogue| match members().difference(&lost).next() {
         Some(id) => Err(format!("node {id} has just joined cell {cell}: check whether the cell is lost")),
-        None => rules::give_up(catalogue, cell, !request.without_backup),
+        None => rules::give_up(catalogue, cell, !request.without_backup)
+            .map(|()| end_without_leader(catalogue, cell, &moves::disks(node))),
     };
     update(node, rule).await?;
     remove_former_nodes(node).await?;

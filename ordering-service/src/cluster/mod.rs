@@ -155,6 +155,12 @@ async fn identify(node: &Node, node_id: NodeId, peer_address: &str) -> Result<Fo
     })
 }
 
+/// What a member says about itself, if it answers.
+pub(crate) async fn describe(node: &Node, node_id: NodeId) -> Option<IdentifyResponse> {
+    let address = node.shards().ok()?.node(node_id)?.peer_address;
+    Some(identify(node, node_id, &address).await.ok()?.about)
+}
+
 /// Fails unless this node reaches a majority of the directory's voters at their addresses in the membership.
 pub(crate) async fn check_reach(node: &Node, voters: &[pb::Node]) -> Result<(), ApiError> {
     let attempts =

@@ -253,6 +253,11 @@ impl Storage {
         self.0.room.free()
     }
 
+    /// Bytes that can be written before the disk counts as full.
+    pub(crate) fn room_bytes(&self) -> Result<u64, StorageError> {
+        self.0.room.above_reserve()
+    }
+
     /// The failure that stopped all writing, if there was one.
     pub fn failure(&self) -> Option<StorageError> {
         self.0.pipeline.queue().failure()

@@ -57,6 +57,11 @@ impl Room {
         }
     }
 
+    /// Bytes that can be written before the disk counts as full.
+    pub(crate) fn above_reserve(&self) -> Result<u64, StorageError> {
+        Ok(self.free()?.saturating_sub(self.reserve))
+    }
+
     /// Bytes free a moment ago.
     pub(crate) fn free(&self) -> Result<u64, StorageError> {
         let mut measured = self.measured.lock();

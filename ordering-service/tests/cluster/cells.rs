@@ -2,7 +2,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use bytes::Bytes;
@@ -291,10 +291,10 @@ async fn a_cell_without_a_quorum_holds_up_no_eviction_in_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_move_starts_towards_a_full_cell() {
+async fn no_move_starts_towards_a_cell_that_is_full_or_would_be() {
     let mut cluster = Cluster::start(1).await;
     let (config, free_space) = (joining(&cluster, 2, "eu/1").await, Arc::new(Disk(500.into())));
-    let seams = Seams { free_space: Some(free_space), ..Seams::system() };
+    let seams = Seams { free_space: Some(free_space.clone()), ..Seams::system() };
     cluster.nodes.push(Some(start_node(cluster.path(), config, seams).await.unwrap()));
     until("the node has joined", async || cluster.node(2).node().catalogue().is_some()).await;
 
@@ -306,6 +306,12 @@ async fn no_move_starts_towards_a_full_cell() {
         })
         .await;
     }
+    free_space.0.store(512, Ordering::Relaxed);
+    until("the lack of room is named", async || {
+        let refused = cluster.admin(1).await.move_shard(request.clone()).await.unwrap_err();
+        refused.message().contains("node 2 of cell eu/1 has 0 MiB free")
+    })
+    .await;
     cluster.stop().await;
 }
 

@@ -253,7 +253,8 @@ impl Forkable {
             delivery.meter.tree(&entry.author, infos)?;
             match self.takes_attachments(delivery).await {
                 true => {
-                    let basis = looked.basis.as_ref().filter(|basis| self.may_build_on(basis));
+                    let basis =
+                        looked.basis.as_ref().filter(|basis| self.may_build_on(basis, infos.whole_len()));
                     attach(&mut submission, infos, basis)?
                 }
                 false => inline(&mut submission, infos.whole()?)?,
@@ -262,12 +263,15 @@ impl Forkable {
         Ok(Prepared { _waits: waits, entry, looked, unchecked, submission, after_seq })
     }
 
-    /// Saves the round trip in which the cluster would ask for the tree.
-    fn may_build_on(&self, basis: &Basis) -> bool {
-        let is_harmless = |checkpoint: &u64| {
-            matches!(fork::delays_retention(&self.copy.rows, *checkpoint, None), Ok(false))
-        };
-        !self.copy.has_retention.load(Ordering::Relaxed) || basis.entries.first().is_some_and(is_harmless)
+    /// Retention cannot pass the newest checkpoint, and a full disk takes no commit that would make another. So even without retention,
+    /// a commit is a checkpoint once the messages since the last one are as large as the tree.
+    fn may_build_on(&self, basis: &Basis, tree_bytes: usize) -> bool {
+        let (rows, Some(&checkpoint)) = (&self.copy.rows, basis.entries.first()) else { return false };
+        if self.copy.has_retention.load(Ordering::Relaxed) {
+            // Saves the round trip in which the cluster would ask for the tree.
+            return matches!(fork::delays_retention(rows, checkpoint, None), Ok(false));
+        }
+        rows.message_bytes_after(checkpoint, tree_bytes).is_ok_and(|bytes| bytes < tree_bytes)
     }
 
     /// No branch waits for the cluster's answer to that.

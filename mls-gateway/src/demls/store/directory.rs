@@ -1,7 +1,7 @@
 //! A site's copy of the directory.
 
 use concordat_proto::{ordering::v1::CopiedWelcome, relay::v1::SitePerson};
-use group_log::account::Digest;
+use group_log::account::{Digest, digest};
 use prost::Message;
 use rocksdb::WriteBatch;
 
@@ -40,6 +40,17 @@ impl Store {
         erases: bool,
     ) -> Result<(), StoreError> {
         self.put_copied([&PERSON[..], id].concat(), person.map(Message::encode_to_vec), erases)
+    }
+
+    /// Puts the people with pending changes again, without their positions in the former cluster's directory. A revocation that was made
+    /// while that was lost must reach the restored one.
+    pub(super) fn keep_pending_changes(&self, batch: &mut WriteBatch) -> Result<(), StoreError> {
+        for mut person in self.site_people()?.into_iter().filter(|person| !person.changes.is_empty()) {
+            person.index = 0;
+            person.entry.iter_mut().for_each(|entry| entry.restriction = 0);
+            batch.put([&PERSON[..], &digest(&person.person)].concat(), person.encode_to_vec());
+        }
+        Ok(())
     }
 
     /// Puts or deletes a Welcome.

@@ -156,12 +156,13 @@ impl Store {
         synced.map_err(|error| StoreError::Database(format!("{}: {error}", kept.display())))
     }
 
-    /// Deletes every group and takes another identity, atomically.
+    /// Deletes every group and takes another identity, atomically. Account changes that wait to be reported stay.
     fn start_over(&mut self, id: GatewayId, cluster_id: &str) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         for kind in OF_A_GROUP.into_iter().chain([SALVAGED, erasure::RESTRICTION, directory::DIRECTORY]) {
             batch.delete_range([kind], [kind + 1]);
         }
+        self.keep_pending_changes(&mut batch)?;
         batch.delete(CONTACT);
         batch.delete(catalogue::CATALOGUE);
         batch.put(MARKER, encode_marker(id, Some(cluster_id)));

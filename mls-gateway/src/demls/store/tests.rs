@@ -195,6 +195,20 @@ fn format_5_opens_with_its_copy_of_the_directory_and_what_waits_to_be_reported()
     assert_eq!(store.groups().unwrap().into_iter().map(is_provisional).filter(|is| *is).count(), 1);
 }
 
+#[test]
+fn account_changes_that_wait_go_along_to_another_cluster() {
+    let dir = from_sample("store-5.hex");
+    let pending = |store: Store| {
+        let people = store.site_people().unwrap().into_iter();
+        Vec::from_iter(people.map(|of| (of.person, of.changes)))
+    };
+    let mut expected = pending(open(&dir).unwrap());
+    expected.retain(|(_, changes)| !changes.is_empty());
+    let moved = Store::open_for(dir.path(), Some("restored"), &Randomness::from_os()).unwrap();
+    assert!(moved.site_people().unwrap().iter().all(|of| of.index == 0));
+    assert_eq!(pending(moved), expected);
+}
+
 /// The sample is of the gateway of `store-4.hex`, after its group's cell was restored in version 4 of the catalogue.
 #[test]
 fn format_6_opens_with_the_queue_that_was_salvaged_from_a_restored_cell() {

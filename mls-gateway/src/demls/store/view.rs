@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use concordat_proto::{convert, log::v1 as pb, relay::v1::FetchLogResponse};
 use group_log::{
-    ClientId, CommitRef, Content, EntryId, GroupId, Head, Record, StateId, View,
+    ClientId, CommitRef, Content, EntryId, EntryKind, GroupId, Head, Record, StateId, View,
     fork::{
         BranchEntry, Candidate, ForkChange, ForkState, ForkView, LeafId, LogEntry, PrunedEntry, Recorded,
         follow, follow_pruned,
@@ -219,6 +219,20 @@ impl GroupRows {
             entries.push(stored);
         }
         Ok(entries)
+    }
+
+    /// The stored size of the entries after `seq`, without commits and `Stable` marks. Counting stops at `limit`.
+    pub(crate) fn message_bytes_after(&self, seq: u64, limit: usize) -> Result<usize, StoreError> {
+        let (mut seq, mut bytes) = (seq + 1, 0);
+        while bytes < limit
+            && let Some(record) = self.record(seq)?
+        {
+            if !matches!(record.kind, EntryKind::Commit | EntryKind::Stable) {
+                bytes += self.store.get(&self.numbered(ENTRY, seq))?.map_or(limit, |row| row.len());
+            }
+            seq += 1;
+        }
+        Ok(bytes)
     }
 
     /// The entries of the mark that calls this one dead; none if there is no such mark, or its payload is gone.

@@ -11,8 +11,9 @@ use std::{
 use bytes::Bytes;
 use concordat_proto::{
     ordering::v1::{CellShard, MoveShardRequest, MoveStage},
-    raft::v1::administer_request::Change,
+    raft::v1::{IdentifyResponse, administer_request::Change},
 };
+use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -23,7 +24,10 @@ use super::{
     observe,
 };
 use crate::{
-    cluster::change::{carry_out, write},
+    cluster::{
+        change::{carry_out, write},
+        describe,
+    },
     consensus::linearize,
     disk_pressure,
     error::ApiError,
@@ -33,13 +37,14 @@ use crate::{
         shard::{MemberChange, Shard, SharedShard},
         wire::node_out,
     },
-    types::{NodeId, NodeInfo},
+    types::{NodeId, NodeInfo, ShardId},
 };
 
 /// Starts a move, or turns one back. Returns a version of the catalogue that has it.
 pub(crate) async fn start(node: &Node, mut request: MoveShardRequest) -> Result<u64, ApiError> {
     request.cell = parse_cell(&request.cell)?.to_string();
     let (shard, cell) = (request.shard, request.cell.as_str());
+    let lacks_room = lacks_room(node, shard, cell).await;
     update(node, |catalogue| {
         let (before, nodes) = (catalogue.shard(shard).cloned(), nodes_of(node, cell));
         let disks: Vec<_> = nodes.iter().map(|(id, info, _)| (*id, disk_of(info))).collect();
@@ -65,11 +70,28 @@ pub(crate) async fn start(node: &Node, mut request: MoveShardRequest) -> Result<
             None if !observe(node, shard).has_quorum => {
                 Err(format!("shard {shard} has no quorum: start the nodes of its cell first"))
             }
-            None => Ok(()),
+            None => lacks_room.clone().map_or(Ok(()), Err),
         }
     })
     .await?;
     Ok(node.catalogue().map_or(0, |catalogue| catalogue.version))
+}
+
+/// Names a node of `cell` that the shard would fill. That would stop the cell's other groups as well.
+async fn lacks_room(node: &Node, shard: ShardId, cell: &str) -> Option<String> {
+    let bytes = *describe(node, observe(node, shard).leader_node_id).await?.shard_bytes.get(&shard)?;
+    // The size is an estimate, and the shard grows meanwhile.
+    let needed = bytes.saturating_add(bytes / 4);
+    let answers = join_all(nodes_of(node, cell).into_iter().map(|(id, ..)| describe(node, id))).await;
+    let room = |about: IdentifyResponse| Some((about.room_bytes?, about.node_id));
+    let (room, id) = answers.into_iter().flatten().filter_map(room).min()?;
+    (room < needed).then(|| {
+        format!(
+            "node {id} of cell {cell} has {} MiB free beyond its reserve, and shard {shard} needs {} MiB: enlarge its disk first",
+            room >> 20,
+            needed.div_ceil(1 << 20)
+        )
+    })
 }
 
 /// Carries out the move of a shard whenever this node leads it, until `stop`.
@@ -168,12 +190,15 @@ async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, A
 
 async fn advance(node: &Node, seen: &CellShard) -> Result<(), ApiError> {
     update(node, |catalogue| {
-        let nodes = node.nodes().into_values();
-        let disks: Vec<_> = nodes.filter_map(|info| Some((disk_of(&info), cell_of(node, &info)?))).collect();
-        rules::advance(catalogue, seen, &disks);
+        rules::advance(catalogue, seen, &disks(node));
         Ok(())
     })
     .await
+}
+
+/// The cell of each disk in the cluster.
+pub(super) fn disks(node: &Node) -> Vec<(Bytes, String)> {
+    node.nodes().into_values().filter_map(|info| Some((disk_of(&info), cell_of(node, &info)?))).collect()
 }
 
 /// The nodes of `cell`. One has caught up if it gets the log as it is now within a short time: a number of entries would say nothing about

@@ -49,10 +49,14 @@ pub(crate) fn start(
             ));
         }
         _ if region_of(from) != region_of(to) && !may_leave_region => {
+            let region = region_of(from);
+            let last = match catalogue.live_shards().filter(|of| region_of(&of.cell) == region).count() {
+                1 => format!(". Gateways with --region {region} could no longer create groups"),
+                _ => String::new(),
+            };
             return Err(format!(
-                "nothing was changed. The groups of shard {shard} would leave the region {} for {}, and could not return to the same \
-                 disks: add --yes to confirm",
-                region_of(from),
+                "nothing was changed. The groups of shard {shard} would leave the region {region} for {}, and could not return to the \
+                 same disks{last}: add --yes to confirm",
                 region_of(to)
             ));
         }
@@ -120,6 +124,15 @@ pub(crate) fn abandon(catalogue: &mut Catalogue, lost: &str) {
             shard.transfer = transfer(other, MoveStage::Leaving)
         }
         _ => {}
+    }
+}
+
+/// Ends the move of a shard whose cell was given up. It has no leader that could, and would block all other moves. Its Raft group has
+/// ended with the cell's generation, so the other cell's copies are of no use.
+pub(crate) fn end_without_leader(catalogue: &mut Catalogue, lost: &str, disks: &[(Bytes, String)]) {
+    let is_orphaned = |shard: &&CellShard| shard.cell == lost && shard.transfer.is_some();
+    if let Some(seen) = catalogue.shards.iter().find(is_orphaned).cloned() {
+        advance(catalogue, &seen, disks);
     }
 }
 
@@ -217,7 +230,8 @@ mod tests {
             (three_cells(), 0, "eu/2", "no data shard 0"),
             (three_cells(), 4, "eu/2", "no data shard 4"),
             (three_cells(), 2, "jp/1", "no cell jp/1"),
-            (three_cells(), 2, "main/1", "--yes"),
+            (three_cells(), 2, "main/1", "disks: add --yes"),
+            (three_cells(), 1, "eu/1", "no longer create groups"),
             (moved(0), 3, "eu/1", "only one can"),
             (moved(1), 2, "eu/1", "too late"),
         ] {
@@ -252,6 +266,21 @@ mod tests {
             let shard = &catalogue.shards[1];
             assert_eq!((&*shard.cell, catalogue.shard_generation(2)), (owner, generation), "{stages} {lost}");
             assert!(matches!(shard.moving(), Some((MoveStage::Leaving, other)) if other != owner));
+        }
+    }
+
+    #[test]
+    fn a_cell_that_is_given_up_with_its_moving_shard_blocks_no_other_move() {
+        for (stages, lost, other) in [(0, "eu/1", "eu/2"), (2, "eu/2", "eu/1")] {
+            let mut catalogue = moved(stages);
+            give_up(&mut catalogue, lost, true).unwrap();
+            end_without_leader(&mut catalogue, lost, &[(disk(other), other.into())]);
+            assert_eq!(
+                (&*catalogue.shards[1].cell, &catalogue.shards[1].left_disks),
+                (lost, &vec![disk(other)])
+            );
+            let request = MoveShardRequest { shard: 1, cell: other.into(), may_leave_region: true };
+            assert_eq!(start(&mut catalogue, &request, &[]), Ok(()));
         }
     }
 

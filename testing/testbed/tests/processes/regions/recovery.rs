@@ -169,6 +169,23 @@ async fn a_site_delivers_its_backlog_to_a_restored_cell_without_the_authors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nothing_waits_for_the_groups_of_a_lost_cell_once_it_is_retired() {
+    let world = World::start(Setup::default()).await;
+    let (cluster, main) = (&world.cluster, world.cluster.node(1));
+    let (ann, of_ann) = world.running("ann", "main").await;
+    let (cid, _cid) = world.running("cid", "eu").await;
+    let room = Room::found(GroupKind::Mls, &cid, &[&ann]).await.unwrap();
+    talk(&[&room]).await;
+    of_ann.stop().await;
+    world.eu.nodes[0].service().kill().await.unwrap();
+    let give_up = ["give-up-cell", "eu/1", "--without-backup", "--yes"];
+    until("the cell to be given up", async || cluster.operate(&main, &give_up).await.is_ok()).await;
+    world.admin(&main, &["retire-cell", "eu/1", "--yes"]).await;
+    let refused = ann.send(&room.id, "after").await.unwrap_err();
+    assert!(!refused.is_temporary(), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_that_needs_a_restart_for_every_cell_still_learns_of_revocations() {
     let world = World::prepare(Setup::default());
     let spare =
