@@ -18,7 +18,11 @@ use super::{
     cells::list,
 };
 use crate::{
-    cells::{CellName, moves::rules::destination_of, rules},
+    cells::{
+        CellName,
+        moves::rules::{destination_of, is_in_service},
+        rules,
+    },
     types::ShardId,
 };
 
@@ -201,6 +205,9 @@ impl Cluster<'_> {
                         _ if catalogue.version < version => {
                             report.say(format!("node {} has not learned of the move yet", status.node_id))
                         }
+                        _ if !is_in_service(&catalogue, &listed.cell) => anyhow::bail!(
+                            "the cell of shard {shard} was given up during the move: see `admin health`"
+                        ),
                         None => break (catalogue, listed),
                         Some(stage) => report.say(stage + &self.waits_for(&status, &catalogue, shard).await),
                     }

@@ -141,6 +141,20 @@ fn clocks_ahead(node: &Node, to: &str, from: &str) -> Option<String> {
     })
 }
 
+/// Waits for each voter's answer to a new ping, because it may have restarted with another clock since the last one.
+async fn first_silent(node: &Node, targets: &[Target]) -> Option<NodeId> {
+    let asked = Instant::now();
+    loop {
+        let answered = node.reach.answered_since(asked);
+        let others = targets.iter().filter(|target| target.votes && target.id != node.identity.node_id);
+        let silent = others.map(|target| target.id).find(|id| !answered.contains(id))?;
+        if asked.elapsed() > node.timing.alive_within() {
+            return Some(silent);
+        }
+        sleep(limits::QUORUM_SAMPLE_INTERVAL).await;
+    }
+}
+
 /// Returns what the move waits for, if it does.
 async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, ApiError> {
     // In this order, the directory is known to list every node of the membership that is still in the cluster.
@@ -150,11 +164,6 @@ async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, A
     let Some(listed) = moving(node).filter(|listed| listed.shard == shard.id()) else { return Ok(None) };
     let stage = listed.moving().map_or(MoveStage::Unspecified, |(stage, _)| stage);
     let destination = rules::destination_of(&listed);
-    if stage == MoveStage::Copying
-        && let Some(problem) = clocks_ahead(node, destination, &listed.cell)
-    {
-        return Ok(Some(problem));
-    }
     let targets = targets(node, shard, destination).await;
     let is_committed = *shard.reader().membership().membership() == membership;
     if !leads(node, shard) || !is_committed || shard.membership() != membership {
@@ -174,7 +183,17 @@ async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, A
     let deadline = Instant::now() + limits::ADMIN_TIMEOUT;
     match step {
         Step::Wait(reason) => return Ok(Some(reason)),
-        Step::Advance => return advance(node, &listed).await.map(|()| None),
+        Step::Advance => {
+            if stage == MoveStage::Copying {
+                if let Some(id) = first_silent(node, &targets).await {
+                    return Ok(Some(format!("node {id} does not respond")));
+                }
+                if let Some(problem) = clocks_ahead(node, destination, &listed.cell) {
+                    return Ok(Some(problem));
+                }
+            }
+            return advance(node, &listed).await.map(|()| None);
+        }
         Step::AddLearner(id, info) => {
             write(shard, MemberChange::AddNodes(BTreeMap::from([(id, info)])), deadline).await
         }

@@ -34,7 +34,7 @@ pub(crate) fn start(
             ));
         }
     }
-    let other_move = catalogue.shards.iter().find(|other| other.transfer.is_some()).map(|other| other.shard);
+    let other_move = catalogue.shards.iter().find(|other| other.transfer.is_some());
     let transfer = match (listed.moving(), other_move) {
         (Some((MoveStage::Copying, other)), _) if from == to => transfer(other, MoveStage::Leaving),
         (Some((MoveStage::Switching, other)), _) if from == to => {
@@ -43,10 +43,12 @@ pub(crate) fn start(
             ));
         }
         _ if destination_of(&listed) == to => return Ok(()),
-        (_, Some(moving)) => {
-            return Err(format!(
-                "shard {moving} is moving, and only one can: wait until `admin status` no longer shows it"
-            ));
+        (_, Some(CellShard { shard: moving, cell, .. })) => {
+            let remedy = match is_in_service(catalogue, cell) {
+                true => "wait until `admin status` no longer shows it".to_owned(),
+                false => format!("its cell {cell} was given up, so restore or retire that first"),
+            };
+            return Err(format!("shard {moving} is moving, and only one can: {remedy}"));
         }
         _ if region_of(from) != region_of(to) && !may_leave_region => {
             let region = region_of(from);
@@ -72,6 +74,11 @@ pub(crate) fn start(
     };
     catalogue.shards[*shard as usize - 1].transfer = transfer;
     Ok(())
+}
+
+/// Whether a cell was neither given up nor retired.
+pub(crate) fn is_in_service(catalogue: &Catalogue, cell: &str) -> bool {
+    catalogue.cell(cell).is_some_and(|cell| cell.state() == CellState::Unspecified)
 }
 
 /// The cell that has the shard once its move has ended.
@@ -127,10 +134,12 @@ pub(crate) fn abandon(catalogue: &mut Catalogue, lost: &str) {
     }
 }
 
-/// Ends the move of a shard whose cell was given up. It has no leader that could, and would block all other moves. Its Raft group has
-/// ended with the cell's generation, so the other cell's copies are of no use.
+/// Ends a move that was still copying when the shard's cell was given up. It has no leader that could, and would block all other moves.
+/// A cell that the shard has just left keeps its copy, which may be the last one, until the operator restores or retires the lost cell.
 pub(crate) fn end_without_leader(catalogue: &mut Catalogue, lost: &str, disks: &[(Bytes, String)]) {
-    let is_orphaned = |shard: &&CellShard| shard.cell == lost && shard.transfer.is_some();
+    let is_orphaned = |shard: &&CellShard| {
+        shard.cell == lost && shard.moving().is_some_and(|(_, other)| other != shard.previous_cell)
+    };
     if let Some(seen) = catalogue.shards.iter().find(is_orphaned).cloned() {
         advance(catalogue, &seen, disks);
     }
@@ -270,18 +279,17 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_that_is_given_up_with_its_moving_shard_blocks_no_other_move() {
-        for (stages, lost, other) in [(0, "eu/1", "eu/2"), (2, "eu/2", "eu/1")] {
+    fn a_move_ends_with_its_cell_unless_the_old_cell_may_have_the_last_copy() {
+        let lose = |stages, lost: &str, other: &str| {
             let mut catalogue = moved(stages);
             give_up(&mut catalogue, lost, true).unwrap();
             end_without_leader(&mut catalogue, lost, &[(disk(other), other.into())]);
-            assert_eq!(
-                (&*catalogue.shards[1].cell, &catalogue.shards[1].left_disks),
-                (lost, &vec![disk(other)])
-            );
             let request = MoveShardRequest { shard: 1, cell: other.into(), may_leave_region: true };
-            assert_eq!(start(&mut catalogue, &request, &[]), Ok(()));
-        }
+            (start(&mut catalogue, &request, &[]), catalogue.shards.swap_remove(1).left_disks)
+        };
+        assert_eq!(lose(0, "eu/1", "eu/2"), (Ok(()), vec![disk("eu/2")]));
+        let (started, erased) = lose(2, "eu/2", "eu/1");
+        assert!(started.unwrap_err().contains("restore or retire") && erased.is_empty());
     }
 
     #[test]
