@@ -248,6 +248,25 @@ fn no_state_is_dropped_that_another_device_has_accepted_and_no_answer_outlives_i
 }
 
 #[test]
+fn the_limit_holds_on_a_new_device_and_an_unsent_acceptance_does_not_answer_the_next_invitation() {
+    simulate(async |service| {
+        let eve = idle(service, "eve", Invitations::Accept).await;
+        let phone = idle(service, "bob;device=phone", Invitations::Ask).await;
+        let dormant =
+            fill_up(&eve, &phone, || NewGroup { members: vec!["bob".into()], ..NewGroup::default() }).await;
+        phone.handle(dormant.id().clone()).accept().unwrap();
+        dormant.remove(&["bob"]).await.unwrap();
+        dormant.invite(&["bob"]).await.unwrap();
+        phone.client().join_waiting(QUIET).await.unwrap();
+        assert!(is_invited(&phone, &dormant));
+
+        let laptop = idle(service, "bob;device=laptop", Invitations::Ask).await;
+        laptop.client().join_own_groups().await.unwrap();
+        assert!(laptop.invitations().unwrap().iter().any(|group| is_dormant(&laptop, group)));
+    });
+}
+
+#[test]
 fn a_running_client_joins_when_the_user_posts_to_an_invitation_that_another_task_has_made_dormant() {
     simulate(async |service| {
         let eve = idle(service, "eve", Invitations::Accept).await;

@@ -8,7 +8,7 @@ use crate::{
     client::{Client, Scope},
     error::Error,
     intents::Action,
-    model::LeftReason,
+    model::{ExternalJoinReason, LeftReason},
     store::{GroupRecord, Status, account, groups, timeline},
 };
 
@@ -157,10 +157,15 @@ impl GroupDriver<'_> {
         }
     }
 
-    /// Before a Welcome begins a new stay: the person may have answered the invitation to the last one while this device was offline.
+    /// Before a Welcome begins a new stay: the person may have answered the invitation to the last one while this device was offline. Or
+    /// this device has answered it, and it was withdrawn before the device could join.
     pub(super) async fn follow_earlier_answer(&self) -> Result<(), Error> {
         let is_open = |record: &GroupRecord| {
-            record.unconfirmed && !is_on_branch(record) && (record.has_ended() || record.has_lost_its_place())
+            let is_unjoined = record.status == Status::Joining
+                && record.inviter.is_some()
+                && record.join_reason != Some(ExternalJoinReason::Resync);
+            let is_out = record.has_ended() || record.has_lost_its_place();
+            (record.unconfirmed || is_unjoined) && !is_on_branch(record) && is_out
         };
         if self.record().is_ok_and(|record| is_open(&record)) {
             self.ask_for_answer().await?;

@@ -5,18 +5,22 @@
 
 use concordat_proto::{gateway::v1::GetHeadRequest, log::v1::Reason};
 
-use super::{GroupDriver, consent::is_on_branch, welcome::is_outage};
+use super::{GroupDriver, welcome::is_outage};
 use crate::{
     client::{Retries, Scope},
     error::Error,
-    store::{bounds, conversations},
+    event::EventKind,
+    model::LeftReason,
+    store::{GroupRecord, Status, bounds, conversations},
 };
 
 impl GroupDriver<'_> {
-    /// The service knows no answer to an invitation on a branch, and would refuse its external commit.
+    /// An invitation that was made on a branch is exempt: another device's answer to it reaches the service only some time after the merge.
     fn is_over_limit(&self) -> Result<bool, Error> {
+        let began_in_log =
+            |record: &GroupRecord| record.fork.as_ref().is_none_or(|fork| fork.welcome.is_none());
         Ok(self.account().asks()
-            && self.record().is_ok_and(|record| record.unconfirmed && !is_on_branch(&record))
+            && self.record().is_ok_and(|record| record.unconfirmed && began_in_log(&record))
             && self.with_store(|store| bounds::is_state_over_limit(store.db(), self.group))?
             && self.with(|work| Ok(work.may_drop_state()))?)
     }
@@ -79,6 +83,15 @@ impl GroupDriver<'_> {
             }
             Error::Call(call) if call.reason == Some(Reason::GroupInfoBehind) && self.account().asks() => {
                 return self.make_dormant();
+            }
+            // For example, the GroupInfo has no tree. The next read of the account tries again.
+            Error::Mls { .. } | Error::Demls(_)
+                if !error.is_storage() && self.record()?.status == Status::Joining =>
+            {
+                self.with(|work| {
+                    work.events.push(EventKind::Left { reason: LeftReason::NeverJoined });
+                    work.forget_state(Status::Left(LeftReason::NeverJoined))
+                })?
             }
             _ => return Ok(false),
         }

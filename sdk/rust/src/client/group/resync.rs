@@ -68,7 +68,8 @@ impl GroupDriver<'_> {
         }
         let mut run = self.new_run(Goal::Member)?;
         run.is_out_of_place = is_out_of_place;
-        self.drive_from(run, None).await
+        self.drive_from(run, None).await?;
+        self.limit_invitation(self.retries).await
     }
 
     /// Reads the log to its end. Returns false if that is impossible from this client's position.
@@ -233,6 +234,7 @@ impl GroupDriver<'_> {
 
     async fn finish_joining(&self, guard: OwnedMutexGuard<()>) -> Result<(), Error> {
         self.drive_from(self.new_run(Goal::Member)?, Some(guard)).await?;
+        self.limit_invitation(self.retries).await?;
         self.with(|work| if work.record.is_dormant() { Ok(()) } else { work.check_active() })
     }
 
