@@ -9,8 +9,6 @@ use super::{GroupDriver, welcome::is_outage};
 use crate::{
     client::{Retries, Scope},
     error::Error,
-    event::EventKind,
-    model::LeftReason,
     store::{GroupRecord, Status, bounds, conversations},
 };
 
@@ -84,14 +82,11 @@ impl GroupDriver<'_> {
             Error::Call(call) if call.reason == Some(Reason::GroupInfoBehind) && self.account().asks() => {
                 return self.make_dormant();
             }
-            // For example, the GroupInfo has no tree. The next read of the account tries again.
+            // For example, the GroupInfo has no tree. As after a removal, only a new invitation helps.
             Error::Mls { .. } | Error::Demls(_)
                 if !error.is_storage() && self.record()?.status == Status::Joining =>
             {
-                self.with(|work| {
-                    work.events.push(EventKind::Left { reason: LeftReason::NeverJoined });
-                    work.forget_state(Status::Left(LeftReason::NeverJoined))
-                })?
+                self.find_removed()?
             }
             _ => return Ok(false),
         }
