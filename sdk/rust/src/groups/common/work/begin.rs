@@ -171,6 +171,7 @@ impl Base {
             record.is_declined = old.record.is_declined && !old.record.has_ended();
             record.last_stay_end = match old.record.status {
                 Status::Left(LeftReason::NeverJoined) => old.record.last_stay_end,
+                Status::Left(LeftReason::RemovedUnseen) => old.record.seq,
                 // One commit can end a stay and begin the next.
                 _ if old.record.has_ended() => old.record.seq.saturating_sub(1),
                 _ => old.record.last_stay_end,
