@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use crate::{
     support::{QUIET, id, impatient, simulate, until},
-    timeline_rules::{KINDS, idle, say},
+    timeline_rules::{KINDS, idle, new_app, say},
     timelines::{running, texts},
 };
 
@@ -245,6 +245,24 @@ fn no_state_is_dropped_that_another_device_has_accepted_and_no_answer_outlives_i
             assert_eq!(service.log(logged(&dormant)).len(), seq, "{sent:?}");
         });
     }
+}
+
+#[test]
+fn no_state_is_dropped_while_the_service_refuses_to_tell_the_answer() {
+    simulate(async |service| {
+        let (eve, line) = (idle(service, "eve", Invitations::Accept).await, service.transport("bob", 0));
+        let bob = new_app(service, "bob", Invitations::Ask, line.clone(), 0);
+        bob.client().publish_key_packages().await.unwrap();
+        let new = || NewGroup { members: vec!["bob".into()], ..NewGroup::default() };
+        let grows = eve.create(new()).await.unwrap();
+        fill_up(&eve, &bob, new).await;
+        for is_refused in [true, false] {
+            line.faults().refuses_own_groups = is_refused;
+            eve.client().commit(logged(&grows), large_addition()).await.unwrap();
+            bob.client().sync(logged(&grows)).await.unwrap();
+            assert_eq!(is_dormant(&bob, &grows), !is_refused);
+        }
+    });
 }
 
 #[test]

@@ -34,7 +34,7 @@ async fn ann_and_bob(service: &Service) -> (App, App) {
     (idle(service, "ann", Invitations::Accept).await, idle(service, "bob", Invitations::Accept).await)
 }
 
-fn new_app(
+pub(crate) fn new_app(
     service: &Service,
     name: &str,
     invitations: Invitations,

@@ -173,15 +173,15 @@ impl GroupDriver<'_> {
         Ok(())
     }
 
-    /// Asks the service for the answer to this group's invitation, and applies it. Returns false if the group may be in a cell that is
-    /// unavailable. Fails only if asking may succeed later.
+    /// Asks the service for the answer to this group's invitation, and applies it. Returns false if the answer is still unknown: the
+    /// list was refused, or the group may be in a cell that is unavailable. Fails only if asking may succeed later.
     pub(super) async fn ask_for_answer(&self) -> Result<bool, Error> {
         let record = self.record()?;
         match self.account().own_group(self.group).await {
             Ok((Some(own), _)) => self.apply_listed(&own, &record).map(|()| true),
             Ok((None, is_complete)) => Ok(is_complete),
             Err(error) if error.is_temporary() => Err(error),
-            Err(_) => Ok(true),
+            Err(_) => Ok(false),
         }
     }
 

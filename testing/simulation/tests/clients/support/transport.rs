@@ -71,6 +71,8 @@ pub(crate) struct Faults {
     pub(crate) ignore_new_ids: bool,
     /// The directory has no quorum: KeyPackages can be counted, but not uploaded.
     pub(crate) lacks_directory: bool,
+    /// `ListOwnGroups` is refused for good. Otherwise it is not implemented.
+    pub(crate) refuses_own_groups: bool,
     /// What lies in a region without a quorum.
     pub(crate) far: Far,
     /// How long `ChangeListen` takes.
@@ -301,6 +303,12 @@ impl Transport for FaultyTransport {
             }
             None => self.new_call(self.gateway().new_group_id(request)),
         }
+    }
+
+    fn list_own_groups(&self, _: pb::ListOwnGroupsRequest) -> Call<'_, pb::ListOwnGroupsResponse> {
+        let code =
+            if self.faults().refuses_own_groups { Code::PermissionDenied } else { Code::Unimplemented };
+        ready(Err(Status::new(code, "no list").into())).boxed()
     }
 
     fn get_head(&self, request: pb::GetHeadRequest) -> Call<'_, Head> {
