@@ -168,7 +168,7 @@ async fn a_copy_of_an_old_proposal_to_leave_does_not_end_its_authors_membership(
 
     assert_eq!(upload(&group, &mal, replayed).await.unwrap(), 1);
     until_reported(&group).await;
-    let request = ReadEntriesRequest { group_id: GROUP, ..Default::default() };
+    let request = ReadEntriesRequest { group_id: GROUP, linearizable: true, ..Default::default() };
     let entries = ann.device.calls(&group.gateway).read_entries(request).await.unwrap().into_inner().entries;
     let contents = entries.into_iter().filter_map(|entry| entry.content?.content);
     assert_eq!(contents.filter(|content| matches!(content, Content::Proposal(_))).count(), 2);

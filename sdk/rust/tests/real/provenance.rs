@@ -311,7 +311,9 @@ async fn in_an_opaque_demls_group_only_its_author_can_upload_an_entry() {
         );
         let group = group_of(GroupKind::Demls, &eve, &[&ann]).await;
         ann.send(&group, "hello").await.unwrap();
-        let request = ReadEntriesRequest { group_id: group.to_bytes(), ..Default::default() };
+        // A gateway acknowledges a message before its own copy of the log has it.
+        let request =
+            ReadEntriesRequest { group_id: group.to_bytes(), linearizable: true, ..Default::default() };
         let entries = service.transport("eve").read_entries(request).await.unwrap().entries;
         let sent = entries.into_iter().rfind(|entry| entry.author == "ann").unwrap();
         // No gateway can tell another ciphertext from a message of ann's.

@@ -52,7 +52,7 @@ fn note(secrets: &mut Secrets, of: &str, content: Option<Content>) -> usize {
 }
 
 async fn note_log(world: &World, secrets: &mut Secrets, of: &str, group: &GroupId) {
-    let request = ReadEntriesRequest { group_id: group.to_bytes(), ..ReadEntriesRequest::default() };
+    let request = ReadEntriesRequest { group_id: group.to_bytes(), linearizable: true, ..Default::default() };
     let entries = world.transport("ann", 0).read_entries(request).await.unwrap().entries;
     assert!(entries.len() > 2);
     for entry in entries {
