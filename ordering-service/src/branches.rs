@@ -20,8 +20,7 @@ use group_log::{
     GroupId,
     fork::{Close, Command as ForkCommand, ForkState, GatewayId},
 };
-use service_kit::clock::ticker;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -67,12 +66,11 @@ struct Collector {
 /// Keeps the shards that this node leads, until `stop`.
 pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
     let mut collector = Collector { node: node.clone(), known: HashMap::new(), evictions: HashMap::new() };
-    let mut ticks = ticker(limits::COLLECTION_INTERVAL);
     let mut looked = None::<Instant>;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = ticks.tick() => {}
+            () = sleep_until(node.metronome.next(limits::COLLECTION_INTERVAL)) => {}
         }
         let Some(shards) = node.shards.get() else { continue };
         let look = looked.is_none_or(|at| at.elapsed() >= limits::GATEWAYS_INTERVAL);

@@ -107,7 +107,7 @@ pub(crate) const LISTENERS_WAIT: Duration = Duration::from_secs(1);
 pub(crate) const WELCOMES_AT_ONCE: usize = 8;
 /// Between two states of a quorum watch at most.
 pub(crate) const QUORUM_WATCH_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a node looks at the quorum of its shards.
+/// How often a node looks at the quorum of its shards while one of them is in doubt.
 pub(crate) const QUORUM_SAMPLE_INTERVAL: Duration = Duration::from_millis(25);
 /// A node that has lacked a committed entry for this long reports no quorum for the shard, so that gateways read elsewhere.
 pub(crate) const COPY_STALE_AFTER: Duration = Duration::from_secs(2);
@@ -321,6 +321,8 @@ pub(crate) const RETENTION_GROUPS: usize = 1_024;
 pub(crate) const RETENTION_PAUSE: Duration = Duration::from_millis(100);
 /// Groups that are pruned at the same time.
 pub(crate) const PRUNES_AT_ONCE: usize = 8;
+/// Between two looks at whether the node can go on.
+pub(crate) const FAILURE_INTERVAL: Duration = Duration::from_millis(200);
 /// Between two looks at readiness and the slower metrics.
 pub(crate) const OBSERVE_INTERVAL: Duration = Duration::from_millis(250);
 /// Between two looks at how much room each shard takes.

@@ -34,7 +34,7 @@ use crate::{
         reach::{LeaderProof, Reach},
         shard::SharedShard,
         shards::{ShardParts, Shards, SharedShards, StartError},
-        timing::Timing,
+        timing::{Metronome, Timing},
     },
     storage::{
         Storage,
@@ -51,6 +51,7 @@ pub struct Node {
     pub config: Config,
     /// How long things may take.
     pub timing: Arc<Timing>,
+    pub(crate) metronome: Metronome,
     pub identity: Arc<Identity>,
     pub storage: Storage,
     pub peers: Arc<Peers>,
@@ -150,6 +151,7 @@ impl Node {
         let identity = Arc::new(Identity::new(marker.node_id, marker.disk_id, cluster.clone()));
         let timing = Arc::new(Timing::of(config.timing));
         let node = Arc::new(Self {
+            metronome: Metronome::start(),
             quorum: Quorum::new(identity.clone(), timing.suspect_quorum_after),
             peers: Arc::new(Peers::new(identity.clone(), seams.secured())),
             metrics: Arc::new(NodeMetrics::new(identity.node_id)),

@@ -1,4 +1,4 @@
-//! Whether a quorum answers, per shard, as this node knows it: at most [`QUORUM_SAMPLE_INTERVAL`] old.
+//! Whether a quorum answers, per shard, as this node knows it from its last sample.
 //!
 //! A copy is current if it has applied what the leader has committed. Pings alone do not show that: they use connections that this node
 //! opens, while entries come over those that the leader opens.
@@ -11,8 +11,10 @@ use std::{
 
 use concordat_proto::ordering::v1::{QuorumState, ShardQuorum};
 use parking_lot::RwLock;
-use service_kit::clock::ticker;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -46,13 +48,27 @@ impl Quorum {
         self.changes.subscribe()
     }
 
+    /// Whether every shard has a quorum, with a proof so new that no election has begun since.
+    pub(crate) fn is_settled(&self) -> bool {
+        let (latest, limit) = (self.latest.read(), self.suspect_after * 3 / 4);
+        let is_settled =
+            |shard: &ShardQuorum| shard.has_quorum && Duration::from_millis(shard.quorum_age_ms) < limit;
+        !latest.shards.is_empty() && latest.shards.iter().all(is_settled)
+    }
+
+    /// A failover is watched closely with every timing profile.
+    fn sample_interval(&self) -> Duration {
+        let relaxed = if self.is_settled() { self.suspect_after / 12 } else { Duration::ZERO };
+        relaxed.max(QUORUM_SAMPLE_INTERVAL)
+    }
+
     /// Samples until `stop`.
     pub(crate) async fn run(self: Arc<Self>, node: Arc<Node>, stop: CancellationToken) {
-        let (mut ticks, mut lags) = (ticker(QUORUM_SAMPLE_INTERVAL), BTreeMap::<ShardId, Lag>::new());
+        let mut lags = BTreeMap::<ShardId, Lag>::new();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                _ = ticks.tick() => {}
+                () = sleep_until(node.metronome.next(self.sample_interval())) => {}
             }
             let Some(shards) = node.shards.get() else { continue };
             let (mut states, mut nodes) = (Vec::new(), BTreeMap::new());
@@ -159,6 +175,7 @@ fn facts(state: &QuorumState) -> impl Iterator<Item = (u32, u64, u64, bool, bool
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::timing::{Profile, Timing};
 
     #[tokio::test]
     async fn a_follower_believes_only_its_own_leader_in_its_own_term() {
@@ -203,6 +220,24 @@ mod tests {
         assert_eq!(quorum.latest().shards[0].quorum_age_ms, 90);
         quorum.publish(state(300, false), Vec::new());
         assert_eq!(*changes.borrow(), 2);
+    }
+
+    #[test]
+    fn samples_are_frequent_from_before_the_earliest_election_until_the_quorum_is_back() {
+        for profile in [Profile::Lan, Profile::Region, Profile::Wan] {
+            let timing = Timing::of(profile);
+            let quorum = Quorum::new(Arc::new(Identity::new(1, [1; 16], None)), timing.suspect_quorum_after);
+            let interval = |age: Duration, has_quorum| {
+                let good = ShardQuorum { has_quorum: true, ..Default::default() };
+                let other = ShardQuorum { has_quorum, quorum_age_ms: age.as_millis() as u64, ..good.clone() };
+                quorum.publish(vec![good, other], Vec::new());
+                quorum.sample_interval()
+            };
+            let relaxed = interval(timing.heartbeat, true);
+            assert_eq!(relaxed > QUORUM_SAMPLE_INTERVAL, profile != Profile::Lan);
+            assert_eq!(interval(timing.election_min - relaxed, true), QUORUM_SAMPLE_INTERVAL, "{profile}");
+            assert_eq!(interval(Duration::ZERO, false), QUORUM_SAMPLE_INTERVAL, "{profile}");
+        }
     }
 
     #[test]

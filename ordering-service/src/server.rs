@@ -21,7 +21,7 @@ use service_kit::{
 };
 use tokio::{
     task::JoinSet,
-    time::{Instant, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, service::interceptor::InterceptedService, transport::Server as Grpc};
@@ -194,9 +194,9 @@ impl Running {
         let reach = node.reach.clone().run(
             node.peers.clone(),
             node.clock.clone(),
-            node.timing.clone(),
+            (node.timing.clone(), node.metronome),
             move || nodes.nodes(),
-            move |id, info| cells::is_close(&own, id, info),
+            move |id, info| cells::ping_interval(&own, id, info),
             end.clone(),
         );
         self.tasks.spawn(reach);
@@ -318,17 +318,16 @@ impl Running {
 
     /// Ends when the node can not go on: its storage failed, or its cluster is at a feature level that it does not know.
     pub async fn failed(&self) -> String {
-        let mut ticks = ticker(limits::EXPIRY_INTERVAL);
         loop {
-            ticks.tick().await;
+            sleep_until(self.node.metronome.next(limits::FAILURE_INTERVAL)).await;
             if let Some(error @ StorageError::NewerLevel { .. }) = self.node.storage.failure() {
                 return error.to_string();
             }
             let shards = self.node.shards.get().into_iter().flat_map(|shards| shards.replicas());
-            let mut failures =
-                shards.filter_map(|shard| shard.metrics().running_state.err().filter(|_| !shard.is_closed()));
-            if let Some(message) = failures.next() {
-                return message.to_string();
+            if let Some(message) =
+                shards.filter_map(|shard| shard.failure().filter(|_| !shard.is_closed())).next()
+            {
+                return message;
             }
         }
     }

@@ -377,12 +377,16 @@ impl QuorumWatch {
     }
 
     pub(super) async fn open(&self) -> Option<Response<Streaming<QuorumState>>> {
+        self.call(WatchQuorumRequest::default()).await
+    }
+
+    async fn call(&self, request: WatchQuorumRequest) -> Option<Response<Streaming<QuorumState>>> {
         // The watch is how a gateway learns of a restore.
         let mut request = despite_restores(WatchQuorumRequest {
             interval_ms: self.interval_ms,
             // A site reads its rare states itself, in `uplink`.
             accepts_ages: self.interval_ms == 0,
-            ..WatchQuorumRequest::default()
+            ..request
         });
         if let Some((id, clones)) = &self.watcher {
             request.get_mut().gateway_id = Bytes::copy_from_slice(&id.0);
@@ -423,7 +427,8 @@ impl QuorumWatch {
         let Some((_, clones)) = &self.watcher else { return std::future::pending().await };
         loop {
             sleep(clones.interval).await;
-            if let Some(response) = self.open().await {
+            let request = WatchQuorumRequest { omit_states: true, ..WatchQuorumRequest::default() };
+            if let Some(response) = self.call(request).await {
                 clones.checked_in(response.metadata(), Instant::now());
             }
         }

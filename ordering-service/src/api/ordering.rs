@@ -25,7 +25,7 @@ use concordat_proto::{
 use futures::{StreamExt, stream, stream::BoxStream};
 use tokio::{
     sync::watch,
-    time::{Instant, timeout},
+    time::{Instant, timeout_at},
 };
 use tonic::{Request, Response, Status, Streaming};
 
@@ -268,7 +268,8 @@ impl Ordering for OrderingApi {
             last: QuorumState::default(),
             _watching: watching,
         };
-        let mut response = Response::new(stream::unfold(watch, QuorumWatch::next).boxed());
+        let states = if request.get_ref().omit_states { 0 } else { usize::MAX };
+        let mut response = Response::new(stream::unfold(watch, QuorumWatch::next).take(states).boxed());
         if let Some(before) = before {
             response.metadata_mut().insert(PROCESS_KEY, before);
         }
@@ -309,7 +310,7 @@ impl QuorumWatch {
             // A change and the end of the interval are the same to a reader: it gets the newest state.
             tokio::select! {
                 () = node.stop.cancelled() => return None,
-                _ = timeout(self.interval, self.changes.changed()) => {}
+                _ = timeout_at(node.metronome.next(self.interval), self.changes.changed()) => {}
                 _ = self.catalogues.changed() => {}
             }
         }

@@ -17,6 +17,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use concordat_proto::{
@@ -154,11 +155,20 @@ pub(crate) fn neighbours(node: &Node) -> BTreeMap<NodeId, NodeInfo> {
     nodes
 }
 
-/// Whether another node matters for this node's quorum checks, because it is in the same cell or leads one of its shards.
-pub(crate) fn is_close(node: &Node, id: NodeId, info: &NodeInfo) -> bool {
-    let Some(catalogue) = node.catalogue() else { return true };
-    rules::cell_of(&catalogue, &info.disk_id) == Some(node.config.cell.as_str())
-        || node.shards.get().is_some_and(|shards| shards.iter().any(|shard| shard.view().leader == Some(id)))
+/// How often another node is pinged. Gateways learn from the answers of a leader that its shard has a quorum, and DeMLS groups fork
+/// without that. Nodes of other cells are pinged least, or the idle work of a cluster would grow with the square of its nodes.
+pub(crate) fn ping_interval(node: &Node, id: NodeId, info: &NodeInfo) -> Duration {
+    let shards = node.shards.get().into_iter().flat_map(|shards| shards.iter());
+    let last_led = shards.filter(|shard| shard.leader_id() == Some(id)).map(|shard| shard.id()).max();
+    let is_in_cell = || {
+        let cell = Some(node.config.cell.as_str());
+        node.catalogue().is_none_or(|catalogue| rules::cell_of(&catalogue, &info.disk_id) == cell)
+    };
+    match last_led {
+        Some(shard) if shard != DIRECTORY || !node.quorum.is_settled() => node.timing.ping,
+        None if !is_in_cell() => node.timing.suspect_quorum_after / 2,
+        _ => node.timing.suspect_quorum_after / 4,
+    }
 }
 
 /// Builds the catalogue entry of a node.

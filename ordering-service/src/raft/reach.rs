@@ -9,14 +9,16 @@ use std::{
 use concordat_proto::raft::v1::{LedShard, PingResponse, RoundTrip};
 use group_log::fork::GatewayId;
 use parking_lot::Mutex;
-use service_kit::clock::ticker;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     clocks::Clocks,
     peer::{Peer, PeerError, Peers},
-    timing::Timing,
+    timing::{Metronome, Timing},
 };
 use crate::{
     limits::{GATEWAYS_PER_NODE, NODES, OLDER_GATEWAYS_NAMED, ROUND_TRIP_SAMPLES},
@@ -73,18 +75,17 @@ pub struct LeaderProof {
 }
 
 impl Reach {
-    /// Pings every peer that `nodes` names until `stop`. Those that are not `is_close` are pinged less often, or the idle work of a
-    /// cluster with many cells would grow with the square of its nodes.
+    /// Pings every peer that `nodes` names until `stop`, at most `interval` apart and at the most once in `timing.ping`.
     pub async fn run(
         self: Arc<Self>,
         peers: Arc<Peers>,
         clocks: Arc<Clocks>,
-        timing: Arc<Timing>,
+        (timing, metronome): (Arc<Timing>, Metronome),
         nodes: impl Fn() -> BTreeMap<NodeId, NodeInfo> + Send + 'static,
-        is_close: impl Fn(NodeId, &NodeInfo) -> bool + Send + 'static,
+        interval: impl Fn(NodeId, &NodeInfo) -> Duration + Send + 'static,
         stop: CancellationToken,
     ) {
-        let mut ticks = ticker(timing.ping);
+        let mut tick = Instant::now();
         let mut under_way = BTreeSet::new();
         let mut pinged = BTreeMap::<NodeId, Instant>::new();
         let mut known_reachable = BTreeSet::new();
@@ -97,20 +98,21 @@ impl Reach {
                         under_way.remove(&node_id);
                     }
                 }
-                _ = ticks.tick() => {
+                () = sleep_until(tick) => {
+                    let due = std::mem::replace(&mut tick, metronome.next(timing.ping));
                     known_reachable = self.log_changes(known_reachable, timing.alive_within());
                     let nodes = nodes();
                     clocks.keep(&nodes);
-                    pinged.retain(|_, at| at.elapsed() < timing.suspect_quorum_after / 2);
+                    pinged.retain(|node_id, _| nodes.contains_key(node_id));
                     for (node_id, info) in nodes {
                         if node_id == peers.identity().node_id || under_way.contains(&node_id) {
                             continue;
                         }
-                        if pinged.contains_key(&node_id) && !is_close(node_id, &info) {
+                        if pinged.get(&node_id).is_some_and(|at| tick <= *at + interval(node_id, &info)) {
                             continue;
                         }
                         let Some(peer) = peers.get(node_id, &info) else { continue };
-                        pinged.insert(node_id, Instant::now());
+                        pinged.insert(node_id, due);
                         under_way.insert(node_id);
                         let (this, clocks, limit) = (self.clone(), clocks.clone(), timing.suspect_quorum_after * 2);
                         pings.spawn(async move {

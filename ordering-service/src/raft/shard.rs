@@ -151,6 +151,16 @@ impl Shard {
         }
     }
 
+    /// The leader that this node follows, or this node if it leads or has led last.
+    pub(crate) fn leader_id(&self) -> Option<NodeId> {
+        self.server.borrow_watched().current_leader
+    }
+
+    /// Why the shard's Raft has stopped, if it has.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
+    }
+
     fn led_quorum_at(&self, membership: &StoredMembership) -> Option<Instant> {
         if membership.voter_ids().count() == 1 {
             return Some(Instant::now());

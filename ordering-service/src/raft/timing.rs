@@ -5,8 +5,27 @@ use std::time::Duration;
 use openraft::{SnapshotPolicy, StepDownPolicy};
 pub use service_kit::timing::Profile;
 pub(crate) use service_kit::timing::Timing;
+use tokio::time::Instant;
 
 use crate::limits;
+
+/// Ticks at the multiples of a period, counted from one origin. An idle node spends most of its processor time on waking up, so its
+/// frequent timers fire together.
+#[derive(Debug, Clone, Copy)]
+pub struct Metronome(Instant);
+
+impl Metronome {
+    pub(crate) fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    /// The first tick after now.
+    pub(crate) fn next(self, period: Duration) -> Instant {
+        let now = Instant::now();
+        let past = now.duration_since(self.0).as_nanos() % period.as_nanos().max(1);
+        now + period - Duration::from_nanos(past as u64)
+    }
+}
 
 /// openraft's configuration of one shard.
 pub(crate) fn raft_config(
@@ -40,6 +59,17 @@ pub(crate) fn raft_config(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn timers_that_are_set_at_different_times_fire_together() {
+        let (metronome, origin, ms) = (Metronome::start(), Instant::now(), Duration::from_millis);
+        for (wait, period, tick) in
+            [(0, 100, 100), (30, 100, 100), (50, 25, 100), (20, 100, 200), (950, 100, 1100)]
+        {
+            tokio::time::advance(ms(wait)).await;
+            assert_eq!(metronome.next(ms(period)), origin + ms(tick));
+        }
+    }
 
     #[test]
     fn openraft_takes_every_profile() {

@@ -117,6 +117,22 @@ async fn watch(cluster: &Cluster, node_id: u64, gateway: GatewayId) -> Streaming
     watching
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_check_in_names_the_previous_process_and_carries_no_state() {
+    let cluster = Cluster::start(1).await;
+    let _watching = watch(&cluster, 1, GatewayId([1; 16])).await;
+    for (process, previous) in [("1-1", "1-1"), ("2-2", "1-1")] {
+        let gateway_id = gateway_id(GatewayId([1; 16]));
+        let mut request =
+            tonic::Request::new(WatchQuorumRequest { gateway_id, omit_states: true, ..Default::default() });
+        request.metadata_mut().insert("concordat-gateway-process", process.parse().unwrap());
+        let response = cluster.ordering(1).await.watch_quorum(request).await.unwrap();
+        assert_eq!(response.metadata().get("concordat-gateway-process").unwrap(), previous);
+        assert_eq!(response.into_inner().message().await.unwrap(), None);
+    }
+    cluster.stop().await;
+}
+
 async fn until_seq(cluster: &Cluster, seq: u64) {
     until("the log has grown", async || head(cluster).await.2 >= seq).await;
 }
