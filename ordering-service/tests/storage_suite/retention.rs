@@ -178,3 +178,20 @@ async fn what_could_not_be_erased_during_a_backup_is_erased_after_a_crash() {
     assert!(!is_on_disk(crashed.path(), b"commit 0 x"));
     assert_eq!(readable(&storage).unwrap(), 29);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_stays_erased_after_a_crash() {
+    let directory = tempfile::tempdir().unwrap();
+    let storage = open(directory.path());
+    add(&mut storage.shard(SHARD).unwrap(), history(1, 3, 100)).await;
+    assert!(!storage.is_erased(SHARD));
+    let erasing = async {
+        while !storage.erase_shard(SHARD).unwrap() {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), erasing).await.expect("the shard is erased");
+    let crashed = crash_copy(directory.path());
+    let storage = open(crashed.path());
+    assert!(storage.is_erased(SHARD) && !storage.shards().contains(&SHARD));
+}
