@@ -182,7 +182,7 @@ pub(crate) fn give_up(catalogue: &mut Catalogue, name: &str, has_backup: bool) -
             "cell {MAIN_CELL} votes in the directory, and cannot be given up: if it is lost, use `restore --directory-from`"
         ));
     }
-    abandon(catalogue, name);
+    abandon(catalogue, name, has_backup);
     let next_version = catalogue.version + 1;
     let cell = cell_mut(catalogue, name)?;
     match cell.state() {
@@ -247,7 +247,7 @@ pub(crate) fn needs_moves(catalogue: &Catalogue) -> bool {
 
 /// Adapts a restored catalogue to a new cluster whose only node is `first`.
 pub(crate) fn start_new_cluster(catalogue: &mut Catalogue, first: &CellMember) -> Result<(), Rejection> {
-    abandon(catalogue, MAIN_CELL);
+    abandon(catalogue, MAIN_CELL, true);
     let others: Vec<String> = catalogue.cells.iter().map(|cell| cell.name.clone()).collect();
     others.iter().filter(|name| *name != MAIN_CELL).try_for_each(|name| give_up(catalogue, name, true))?;
     form_anew(catalogue, first);

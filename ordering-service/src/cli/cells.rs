@@ -91,8 +91,13 @@ pub(super) async fn give_up(
     let through = status(client).await?;
     // The node rejects main/1 and unknown cells with their own remedies.
     let found = summarize(&through).into_iter().find(|found| found.name == cell.as_str() && !cell.is_main());
-    if let Some(CellSummary { nodes, shards, .. }) = found {
+    if let Some(CellSummary { nodes, shards, moving, .. }) = found {
         println!("cell {cell} of cluster {} has the shards {}", through.cluster_id, list(&shards));
+        if let Some(Moving { progress, .. }) = moving {
+            println!(
+                "{progress}: the move ends here, and one of the two copies is erased (see \"Move a shard\" in the manual)"
+            );
+        }
         let mut members = members(&through);
         members.retain(|id, _| nodes.contains(id));
         let addresses: Vec<&str> = members.values().map(|node| node.address.as_str()).collect();

@@ -141,13 +141,15 @@ fn clocks_ahead(node: &Node, to: &str, from: &str) -> Option<String> {
     })
 }
 
-/// Waits for each voter's answer to a new ping, because it may have restarted with another clock since the last one.
+/// Waits for an answer to a new ping from each voter that seems ready. It may have died, or restarted with another clock, since the last one.
 async fn first_silent(node: &Node, targets: &[Target]) -> Option<NodeId> {
     let asked = Instant::now();
     loop {
         let answered = node.reach.answered_since(asked);
-        let others = targets.iter().filter(|target| target.votes && target.id != node.identity.node_id);
-        let silent = others.map(|target| target.id).find(|id| !answered.contains(id))?;
+        let ready = targets.iter().filter(|target| target.votes && target.obstacle.is_none());
+        let silent = ready
+            .map(|target| target.id)
+            .find(|id| *id != node.identity.node_id && !answered.contains(id))?;
         if asked.elapsed() > node.timing.alive_within() {
             return Some(silent);
         }
@@ -180,20 +182,21 @@ async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, A
     if !matches!(step, Step::Wait(_)) {
         tracing::info!(shard = shard.id(), ?stage, ?step, "moving a shard");
     }
+    let gives_first_votes = matches!(step, Step::SetVoters(_))
+        && !targets.iter().any(|target| membership.voter_ids().any(|id| id == target.id));
+    let ends_copying = step == Step::Advance && stage == MoveStage::Copying;
+    if (gives_first_votes || ends_copying)
+        && let Some(id) = first_silent(node, &targets).await
+    {
+        return Ok(Some(format!("node {id} does not respond")));
+    }
+    if ends_copying && let Some(problem) = clocks_ahead(node, destination, &listed.cell) {
+        return Ok(Some(problem));
+    }
     let deadline = Instant::now() + limits::ADMIN_TIMEOUT;
     match step {
         Step::Wait(reason) => return Ok(Some(reason)),
-        Step::Advance => {
-            if stage == MoveStage::Copying {
-                if let Some(id) = first_silent(node, &targets).await {
-                    return Ok(Some(format!("node {id} does not respond")));
-                }
-                if let Some(problem) = clocks_ahead(node, destination, &listed.cell) {
-                    return Ok(Some(problem));
-                }
-            }
-            return advance(node, &listed).await.map(|()| None);
-        }
+        Step::Advance => return advance(node, &listed).await.map(|()| None),
         Step::AddLearner(id, info) => {
             write(shard, MemberChange::AddNodes(BTreeMap::from([(id, info)])), deadline).await
         }

@@ -1,4 +1,7 @@
 //! The next step of a shard's leader in a move. It is pure and depends only on stored state, so any leader continues where another stopped.
+//!
+//! Invariant: every quorum includes a node of the shard's cell in the catalogue, so the newest disk of that cell has every committed entry.
+//! The cell therefore changes only while each cell has half of the votes.
 
 use std::collections::BTreeSet;
 
@@ -79,26 +82,47 @@ pub(super) fn next(View { me, stage, membership, targets, owners, responding }: 
         .collect();
     // The votes begin to pass only when every new node has the log. From then on a majority suffices, so that the move ends soon.
     let tolerated = if *stage == MoveStage::Copying { 0 } else { goal.len().saturating_sub(1) / 2 };
-    let both = &voters | &goal;
+    let is_shared = (&voters & &goal).len() * 2 == voters.len();
     if goal.is_empty() {
         Step::Wait("the cell has no voting nodes".into())
     } else if obstacles.len() > tolerated {
         Step::Wait(obstacles.join("; "))
     } else if *stage == MoveStage::Copying {
         Step::Advance
-    } else if goal.contains(me) {
+    } else if goal.contains(me) && *stage == MoveStage::Leaving {
         Step::SetVoters(goal)
-    } else if both == voters {
-        let successor = voting().find(|target| target.obstacle.is_none() && target.may_lead);
+    } else if !is_shared {
+        let is_ready = |id: &NodeId| {
+            responding.contains(id) && !voting().any(|target| target.id == *id && target.obstacle.is_some())
+        };
+        let shared = halves([&(&voters - &goal), &goal], |id| (id != me, !is_ready(id)));
+        match (&shared & *responding).len() * 2 > shared.len() {
+            true => Step::SetVoters(shared),
+            false => {
+                Step::Wait(format!("the nodes {:?} do not respond", Vec::from_iter(&shared - *responding)))
+            }
+        }
+    } else if goal.contains(me) {
+        Step::Advance
+    } else {
+        let successor = voting()
+            .find(|target| voters.contains(&target.id) && target.obstacle.is_none() && target.may_lead);
         successor.map_or_else(
             || Step::Wait("all new nodes are drained or stopping".into()),
             |to| Step::HandOver(to.id),
         )
-    } else if (&both & *responding).len() * 2 > both.len() {
-        Step::SetVoters(both)
-    } else {
-        Step::Wait(format!("the nodes {:?} do not respond", Vec::from_iter(&both - *responding)))
     }
+}
+
+/// Equally many nodes of both cells, as many as the smaller one has. Those with the lowest `rank` are chosen.
+fn halves<R: Ord>(cells: [&BTreeSet<NodeId>; 2], rank: impl Fn(&NodeId) -> R) -> BTreeSet<NodeId> {
+    let each = cells[0].len().min(cells[1].len());
+    let best = |cell: &BTreeSet<NodeId>| {
+        let mut nodes = Vec::from_iter(cell.iter().copied());
+        nodes.sort_by_key(&rank);
+        nodes.into_iter().take(each)
+    };
+    cells.into_iter().flat_map(best).collect()
 }
 
 #[cfg(test)]
@@ -140,11 +164,11 @@ mod tests {
             (1, Switching, &[&OLD[..]], all, voters(all)),
             (2, Switching, &[&OLD[..], all], all, voters(all)),
             (1, Switching, &[all], all, Step::HandOver(4)),
-            (4, Switching, &[all], all, voters(new)),
-            (2, Switching, &[all, new], all, Step::HandOver(4)),
-            (5, Switching, &[all, new], all, voters(new)),
-            (4, Switching, &[new], all, Step::Advance),
+            (4, Switching, &[all], all, Step::Advance),
             (4, Leaving, &[all], all, voters(new)),
+            (2, Leaving, &[all], all, Step::HandOver(4)),
+            (2, Leaving, &[all, new], all, Step::HandOver(4)),
+            (5, Leaving, &[all, new], all, voters(new)),
             (4, Leaving, &[new], all, Step::RemoveLearners(OLD.into())),
             (4, Leaving, &[new], new, Step::Advance),
         ] {
@@ -153,6 +177,38 @@ mod tests {
                 expected,
                 "{stage:?} {configs:?}"
             );
+        }
+    }
+
+    #[test]
+    fn with_cells_of_any_size_every_quorum_includes_the_cell_that_has_the_shard() {
+        for (old, new, first) in
+            (1..=5).flat_map(|old| (1..=5).flat_map(move |new| (1..=old).map(move |first| (old, new, first))))
+        {
+            let (old, new) = (BTreeSet::from_iter(1..=old), BTreeSet::from_iter(11..=10 + new));
+            let target = |id: &NodeId| Target {
+                id: *id,
+                info: NodeInfo::default(),
+                votes: true,
+                obstacle: None,
+                may_lead: true,
+            };
+            let (targets, all) = (Vec::from_iter(new.iter().map(target)), &old | &new);
+            let (mut me, mut stage, mut voters) = (first, MoveStage::Switching, old.clone());
+            for _ in 0..4 {
+                let owners = if stage == MoveStage::Leaving { &new } else { &old };
+                assert!((&voters & owners).len() * 2 >= voters.len(), "{stage:?} {voters:?}");
+                assert!(voters.contains(&me));
+                let membership =
+                    &membership(&[&Vec::from_iter(voters.clone())], &Vec::from_iter(all.clone()));
+                match next(&View { me, stage, membership, targets: &targets, owners, responding: &all }) {
+                    Step::SetVoters(ids) => voters = ids,
+                    Step::HandOver(to) => me = to,
+                    Step::Advance => stage = MoveStage::Leaving,
+                    other => panic!("{other:?}"),
+                }
+            }
+            assert_eq!((stage, voters), (MoveStage::Leaving, new));
         }
     }
 

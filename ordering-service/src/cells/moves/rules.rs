@@ -120,13 +120,16 @@ pub(super) fn advance(catalogue: &mut Catalogue, seen: &CellShard, disks: &[(Byt
     }
 }
 
-/// Ends the part of a lost cell in a move. Once the votes have begun to pass, both cells have the whole log, so the surviving one keeps it.
-pub(crate) fn abandon(catalogue: &mut Catalogue, lost: &str) {
+/// Ends the part of a lost cell in a move. The shard stays in its cell, because the other one's copy may be older than any backup: a node
+/// that is down gets no votes, and the move waits for it. That copy is used only if there is no backup.
+pub(crate) fn abandon(catalogue: &mut Catalogue, lost: &str, has_backup: bool) {
     let Some(seen) = catalogue.shards.iter().find(|shard| shard.transfer.is_some()).cloned() else { return };
     let generation = catalogue.shard_generation(seen.shard);
     let shard = &mut catalogue.shards[seen.shard as usize - 1];
     match seen.moving() {
-        Some((MoveStage::Switching, other)) if seen.cell == lost => arrive(shard, other, generation),
+        Some((MoveStage::Switching, other)) if seen.cell == lost && !has_backup => {
+            arrive(shard, other, generation)
+        }
         Some((_, other)) if seen.cell == lost || other == lost => {
             shard.transfer = transfer(other, MoveStage::Leaving)
         }
@@ -134,7 +137,7 @@ pub(crate) fn abandon(catalogue: &mut Catalogue, lost: &str) {
     }
 }
 
-/// Ends a move that was still copying when the shard's cell was given up. It has no leader that could, and would block all other moves.
+/// Ends a move whose old cell was given up with the shard. It has no leader that could, and would block all other moves.
 /// A cell that the shard has just left keeps its copy, which may be the last one, until the operator restores or retires the lost cell.
 pub(crate) fn end_without_leader(catalogue: &mut Catalogue, lost: &str, disks: &[(Bytes, String)]) {
     let is_orphaned = |shard: &&CellShard| {
@@ -262,19 +265,30 @@ mod tests {
     }
 
     #[test]
-    fn when_a_cell_is_lost_during_a_move_a_cell_with_the_whole_log_has_the_shard() {
-        for (stages, lost, owner, generation) in [
-            (0, "eu/1", "eu/1", 6),
-            (0, "eu/2", "eu/1", 0),
-            (1, "eu/1", "eu/2", 0),
-            (1, "eu/2", "eu/1", 0),
-            (2, "eu/1", "eu/2", 0),
+    fn when_a_cell_is_lost_during_a_move_the_shard_stays_in_its_cell_unless_that_has_no_backup() {
+        for (stages, lost, has_backup, owner, generation) in [
+            (0, "eu/1", true, "eu/1", 6),
+            (0, "eu/2", true, "eu/1", 0),
+            (1, "eu/1", true, "eu/1", 6),
+            (1, "eu/1", false, "eu/2", 0),
+            (1, "eu/2", true, "eu/1", 0),
+            (2, "eu/1", true, "eu/2", 0),
         ] {
             let mut catalogue = moved(stages);
-            give_up(&mut catalogue, lost, true).unwrap();
+            give_up(&mut catalogue, lost, has_backup).unwrap();
             let shard = &catalogue.shards[1];
             assert_eq!((&*shard.cell, catalogue.shard_generation(2)), (owner, generation), "{stages} {lost}");
             assert!(matches!(shard.moving(), Some((MoveStage::Leaving, other)) if other != owner));
+        }
+    }
+
+    #[test]
+    fn a_restore_of_main_leaves_a_moving_shard_in_its_cell() {
+        for mut catalogue in [0, 1, 2].map(moved) {
+            let first = CellMember { disk_id: disk("new"), cell: CELLS[0].into(), ..CellMember::default() };
+            let before = catalogue.shards[1].cell.clone();
+            start_new_cluster(&mut catalogue, &first).unwrap();
+            assert_eq!(catalogue.shards[1].cell, before);
         }
     }
 
