@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use mls_client::{
-    AnyGroupId, Change, DEFAULT_CIPHERSUITE, GroupId,
+    AnyGroupId, Change, DEFAULT_CIPHERSUITE, GroupId, Policy,
     app::{App, Group, GroupKind, GroupStatus, Invitations, NewGroup},
     limits::MAX_INVITER_STATE_BYTES,
 };
@@ -319,4 +319,81 @@ fn an_invitation_waits_again_if_its_decline_is_cancelled() {
         bob.sync(group).await.unwrap();
         assert_eq!((bob.invitations().unwrap().len(), bob.messages(group, 0, 10).unwrap().len()), (1, 1));
     });
+}
+
+#[test]
+fn a_member_whose_removal_retention_has_deleted_notices_it_and_is_asked_at_the_next_invitation() {
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    enum Welcome {
+        None,
+        Kept,
+        Deleted,
+    }
+    for (kind, welcome) in KINDS
+        .into_iter()
+        .flat_map(|kind| [Welcome::None, Welcome::Kept, Welcome::Deleted].map(|of| (kind, of)))
+    {
+        simulate(async |service| {
+            let ann = idle(service, "ann", Invitations::Accept).await;
+            let bob = idle(service, "bob", Invitations::Ask).await;
+            let anns = ann
+                .create(NewGroup { kind, members: vec!["bob".into()], ..NewGroup::default() })
+                .await
+                .unwrap();
+            let (group, bobs) = (logged(&anns), bob.handle(anns.id().clone()));
+            say(&anns, "old").await;
+            bob.sync().await.unwrap();
+            bobs.accept().unwrap();
+            bob.flush_changes().await.unwrap();
+
+            anns.remove(&["bob"]).await.unwrap();
+            if welcome == Welcome::Deleted {
+                anns.invite(&["bob"]).await.unwrap();
+            }
+            let passed = service.log(group).len() as u64;
+            ann.client().set_policy(group, Policy { retain_entries: 3, ..Policy::default() }).await.unwrap();
+            for _ in 0..4 {
+                say(&anns, "filler").await;
+                ann.client().update(group).await.unwrap();
+            }
+            service.pruned(group, passed).await;
+            if welcome == Welcome::Kept {
+                anns.invite(&["bob"]).await.unwrap();
+            }
+            // The restart empties the gateway's caches.
+            service.back_up().await;
+
+            bob.sync().await.unwrap();
+            let (case, is_out) = (format!("{kind:?} {welcome:?}"), welcome == Welcome::None);
+            assert_eq!(is_invited(&bob, &anns), !is_out, "{case}");
+            assert_eq!(bobs.state().unwrap().status == GroupStatus::Removed, is_out, "{case}");
+            assert_eq!(texts(&bobs)[0], "old", "{case}");
+        });
+    }
+}
+
+#[test]
+fn a_device_that_is_removed_and_added_again_follows_the_answer_of_its_person() {
+    for kind in KINDS {
+        simulate(async |service| {
+            let ann = idle(service, "ann", Invitations::Accept).await;
+            let phone = idle(service, "bob;device=phone", Invitations::Ask).await;
+            let laptop = idle(service, "bob;device=laptop", Invitations::Ask).await;
+            let anns = ann
+                .create(NewGroup { kind, members: vec!["bob".into()], ..NewGroup::default() })
+                .await
+                .unwrap();
+            phone.sync().await.unwrap();
+            phone.handle(anns.id().clone()).accept().unwrap();
+            phone.flush_changes().await.unwrap();
+            catch_up(&laptop).await;
+            let device = [id("bob;device=laptop")];
+            ann.client().remove(logged(&anns), &device).await.unwrap();
+            laptop.sync().await.unwrap();
+            ann.client().invite(logged(&anns), &device).await.unwrap();
+            catch_up(&laptop).await;
+            assert!(laptop.client().is_confirmed(logged(&anns)).unwrap(), "{kind:?}");
+            assert_eq!(laptop.handle(anns.id().clone()).state().unwrap().status, GroupStatus::Member);
+        });
+    }
 }

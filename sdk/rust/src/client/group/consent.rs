@@ -140,7 +140,7 @@ impl GroupDriver<'_> {
         }
         let Some(before) = unanswered.filter(|before| is_same_stay(before, &record)) else { return Ok(()) };
         if !is_on_branch(before) {
-            return self.apply_listed(own, before);
+            return self.apply_listed(own, before, false);
         }
         // The log has no entry of this stay yet that could be compared with the list.
         match answer_to_last_stay(own).filter(|_| own.since_seq > record.last_stay_end && record.takes_part())
@@ -157,47 +157,65 @@ impl GroupDriver<'_> {
         }
     }
 
-    /// Before a Welcome begins a new stay: the person may have answered the invitation to the last one while this device was offline. Or
-    /// this device has answered it, and it was withdrawn before the device could join.
-    pub(super) async fn follow_earlier_answer(&self) -> Result<(), Error> {
-        let is_open = |record: &GroupRecord| {
-            let is_unjoined = record.status == Status::Joining
-                && record.inviter.is_some()
-                && record.join_reason != Some(ExternalJoinReason::Resync);
-            let is_out = record.has_ended() || record.has_lost_its_place();
-            (record.unconfirmed || is_unjoined) && !is_on_branch(record) && is_out
-        };
-        if self.record().is_ok_and(|record| is_open(&record)) {
-            self.ask_for_answer().await?;
+    /// Before a Welcome of the log replaces what this client has: the person may have answered the last invitation while this device was
+    /// offline, or the stay may have ended in entries that it cannot read.
+    pub(super) async fn follow_earlier_answer(&self, leaves_branch: bool) -> Result<(), Error> {
+        let Ok(record) = self.record() else { return Ok(()) };
+        // A member that can read on needs no Welcome.
+        let is_out_of_place =
+            !leaves_branch && matches!(record.status, Status::Active | Status::Stuck { .. });
+        let is_unjoined = record.status == Status::Joining
+            && record.inviter.is_some()
+            && record.join_reason != Some(ExternalJoinReason::Resync);
+        let is_open =
+            (record.unconfirmed || is_unjoined) && (record.has_ended() || record.has_lost_its_place());
+        if !is_on_branch(&record) && (is_open || (is_out_of_place && self.account().asks())) {
+            self.ask_for_answer(is_out_of_place).await?;
         }
         Ok(())
     }
 
-    /// Asks the service for the answer to this group's invitation, and applies it. Returns false if the answer is still unknown: the
-    /// list was refused, or the group may be in a cell that is unavailable. Fails only if asking may succeed later.
-    pub(super) async fn ask_for_answer(&self) -> Result<bool, Error> {
+    /// Asks the service about the person's stay in this group, and applies what it says. `is_out_of_place` means that the client cannot
+    /// read on from its position. Fails only if asking may succeed later.
+    pub(super) async fn ask_for_answer(&self, is_out_of_place: bool) -> Result<Listing, Error> {
         let record = self.record()?;
         match self.account().own_group(self.group).await {
-            Ok((Some(own), _)) => self.apply_listed(&own, &record).map(|()| true),
-            Ok((None, is_complete)) => Ok(is_complete),
+            Ok((Some(own), _)) => {
+                self.apply_listed(&own, &record, is_out_of_place).map(|()| Listing::Found(own))
+            }
+            Ok((None, true)) => Ok(Listing::Absent),
             Err(error) if error.is_temporary() => Err(error),
-            Err(_) => Ok(false),
+            Ok((None, false)) | Err(_) => Ok(Listing::Unknown),
         }
     }
 
-    fn apply_listed(&self, own: &OwnGroup, record: &GroupRecord) -> Result<(), Error> {
+    /// Whether the service says that the stay of an active member is over. A refusal alone does not show that: it may come from a gateway
+    /// that lacks the member's addition, or be the answer to a wrong token.
+    pub(super) async fn is_listed_as_ended(&self, record: &GroupRecord) -> bool {
+        if record.status != Status::Active || is_on_branch(record) {
+            return false;
+        }
+        let Ok((Some(own), _)) = self.account().own_group(self.group).await else { return false };
+        let has_departed = own.participation() != Participation::Member;
+        own.since_seq > record.seq || (has_departed && own.since_seq > record.last_stay_end)
+    }
+
+    fn apply_listed(&self, own: &OwnGroup, record: &GroupRecord, is_out_of_place: bool) -> Result<(), Error> {
         // One commit can end a stay and begin the next.
         let seq = record.seq.saturating_sub(record.has_new_leaf.into());
-        let is_over = own.since_seq > seq || own.participation() != Participation::Member;
-        // Such a device does not read the log, so it would never see its removal.
-        if is_over
-            && self.account().asks()
-            && record.has_lost_its_place()
-            && self.record()?.has_lost_its_place()
-        {
+        let is_in_use = !record.unconfirmed && record.status != Status::Joining;
+        let is_over = own.since_seq > seq || (!is_in_use && own.participation() != Participation::Member);
+        let now = self.record()?;
+        let cannot_read = (is_out_of_place && now.takes_part() && now.seq == record.seq)
+            || (record.has_lost_its_place() && now.has_lost_its_place());
+        // Such a device would never see its removal, and would carry its answer and its outbox into the next stay.
+        if is_over && cannot_read && self.account().asks() {
             self.find_removed()?;
         }
-        match answer_at(own, record.last_stay_end, seq) {
+        // Where the service sees every removal, its stay is the person's, even if this device was removed and added again during it.
+        let is_verified = record.provenance.as_ref().is_some_and(|of| of.has_verified_leaves);
+        let after = if is_verified { 0 } else { record.last_stay_end };
+        match answer_at(own, after, seq).filter(|_| !is_in_use) {
             Some(Answer::Declined) if record.is_declined => Ok(()),
             Some(answer) => self.store_answer(answer, record),
             None => Ok(()),
@@ -220,6 +238,14 @@ impl GroupDriver<'_> {
         };
         own.participation() == Participation::Member && known_until.is_none_or(|seq| own.since_seq > seq)
     }
+}
+
+/// What the list of the person's groups says about one.
+pub(super) enum Listing {
+    Found(OwnGroup),
+    Absent,
+    /// The list was refused, or the group may be in a cell that is unavailable.
+    Unknown,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

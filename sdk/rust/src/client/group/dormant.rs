@@ -5,7 +5,7 @@
 
 use concordat_proto::{gateway::v1::GetHeadRequest, log::v1::Reason};
 
-use super::{GroupDriver, welcome::is_outage};
+use super::{GroupDriver, consent::Listing, welcome::is_outage};
 use crate::{
     client::{Retries, Scope},
     error::Error,
@@ -39,10 +39,10 @@ impl GroupDriver<'_> {
         if !self.is_over_limit()? {
             return Ok(());
         }
-        match Box::pin(self.client.context(retries).driver(self.group).ask_for_answer()).await {
-            Ok(true) => self.make_dormant().map(drop),
+        match Box::pin(self.client.context(retries).driver(self.group).ask_for_answer(false)).await {
+            Ok(Listing::Found(_) | Listing::Absent) => self.make_dormant().map(drop),
             Err(error) if error.is_storage() => Err(error),
-            Ok(false) | Err(_) => Ok(()),
+            Ok(Listing::Unknown) | Err(_) => Ok(()),
         }
     }
 

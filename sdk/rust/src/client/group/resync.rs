@@ -9,15 +9,16 @@ use std::{collections::BTreeSet, sync::Arc};
 use concordat_proto::{
     convert::{LOST_JOIN, LOST_WITHDRAWN},
     gateway::v1::GetHeadRequest,
-    log::v1::{Head, Reason},
+    log::v1::{Head, OwnGroup, Reason},
 };
 use group_log::{ChainHash, GroupId, HashLengthError, StateId};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
     GroupDriver,
-    consent::is_on_branch,
+    consent::{Listing, is_on_branch},
     drive::{Flow, Run},
+    welcome::is_outage,
 };
 use crate::{
     client::Client,
@@ -143,11 +144,13 @@ impl GroupDriver<'_> {
         // No secret of a group that is in use is deleted because a gateway says so. An app that does not ask may never confirm its groups.
         let is_unanswered = before.unconfirmed && self.account().asks();
         let is_invitee = before.inviter.is_some() && (is_unanswered || is_first_join);
-        // This client cannot read that its invitation has ended, and must not carry its answer into the next one.
-        if is_invitee && self.account().asks() && !is_on_branch(&before) {
-            Box::pin(self.ask_for_answer()).await?;
-            if self.record()?.has_ended() {
-                return Ok(());
+        // This client cannot read that its stay has ended, and must not carry its answer into the next one.
+        let holds_state = before.status != Status::Joining;
+        if (is_invitee || holds_state) && self.account().asks() && !is_on_branch(&before) {
+            match Box::pin(self.ask_for_answer(holds_state)).await? {
+                _ if !self.record()?.has_ended() => {}
+                Listing::Found(own) if self.is_missing(&own) => return self.begin_next_stay(&own).await,
+                _ => return Ok(()),
             }
         }
         match self.begin_to_join(reason, before.inviter.clone().filter(|_| before.unconfirmed)).await {
@@ -167,6 +170,21 @@ impl GroupDriver<'_> {
                 Err(self.record()?.place_lost().unwrap_or(error))
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Joins for an invitation whose Welcome is gone. A person with one device does not look for such groups by itself.
+    async fn begin_next_stay(&self, own: &OwnGroup) -> Result<(), Error> {
+        if self.rejoins_by_welcome().await? {
+            return Ok(());
+        }
+        let inviter = Some(MemberId(own.unanswered_inviter.to_vec())).filter(|inviter| !inviter.0.is_empty());
+        match Box::pin(self.begin_to_join(ExternalJoinReason::OwnGroup, inviter)).await {
+            Err(error) if !is_outage(&error) => {
+                tracing::debug!(%error, "a group of this person cannot be joined");
+                Ok(())
+            }
+            begun => begun,
         }
     }
 

@@ -170,6 +170,15 @@ impl GroupDriver<'_> {
                         .find_branch_lost(error)
                         .and_then(|error| if seq == 0 { Ok(()) } else { Err(error.into()) });
                 }
+                // After retention, a gateway cannot tell a former member of a DeMLS group from a stranger.
+                Err(error)
+                    if may_branch
+                        && error.reason == Some(Reason::PermissionDenied)
+                        && Box::pin(self.is_listed_as_ended(&record)).await =>
+                {
+                    self.find_removed()?;
+                    return if seq == 0 { Ok(()) } else { Err(error.into()) };
+                }
                 Err(error) if may_branch && linearizable && error.is_temporary() => {
                     linearizable = false;
                     continue;

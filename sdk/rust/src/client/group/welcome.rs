@@ -211,7 +211,7 @@ impl GroupDriver<'_> {
     async fn join_by(&self, welcome: PendingWelcome, leaves_branch: bool) -> Result<bool, Error> {
         let kind = wire::kind(welcome.kind)?;
         if welcome.seq > 0 {
-            self.follow_earlier_answer().await?;
+            self.follow_earlier_answer(leaves_branch).await?;
         }
         // A member that was removed since may still read the messages from its membership.
         let (head, is_removed) = match self.head_of(kind).await {
