@@ -82,6 +82,8 @@ pub(super) fn next(View { me, stage, membership, targets, owners, responding }: 
         .collect();
     // The votes begin to pass only when every new node has the log. From then on a majority suffices, so that the move ends soon.
     let tolerated = if *stage == MoveStage::Copying { 0 } else { goal.len().saturating_sub(1) / 2 };
+    let successors =
+        || voting().filter(|target| target.obstacle.is_none() && target.may_lead).map(|target| target.id);
     let is_shared = (&voters & &goal).len() * 2 == voters.len();
     if goal.is_empty() {
         Step::Wait("the cell has no voting nodes".into())
@@ -91,26 +93,21 @@ pub(super) fn next(View { me, stage, membership, targets, owners, responding }: 
         Step::Advance
     } else if goal.contains(me) && *stage == MoveStage::Leaving {
         Step::SetVoters(goal)
-    } else if !is_shared {
-        let is_ready = |id: &NodeId| {
-            responding.contains(id) && !voting().any(|target| target.id == *id && target.obstacle.is_some())
-        };
-        let shared = halves([&(&voters - &goal), &goal], |id| (id != me, !is_ready(id)));
+    } else if goal.contains(me) && is_shared {
+        Step::Advance
+    } else if let Some(to) = successors().find(|id| is_shared && voters.contains(id)) {
+        Step::HandOver(to)
+    } else if !goal.contains(me) && successors().next().is_none() {
+        Step::Wait("all new nodes are drained or stopping".into())
+    } else {
+        let rank = |id: &NodeId| (id != me, !successors().any(|to| to == *id), !responding.contains(id));
+        let shared = halves([&(&voters - &goal), &goal], rank);
         match (&shared & *responding).len() * 2 > shared.len() {
             true => Step::SetVoters(shared),
             false => {
                 Step::Wait(format!("the nodes {:?} do not respond", Vec::from_iter(&shared - *responding)))
             }
         }
-    } else if goal.contains(me) {
-        Step::Advance
-    } else {
-        let successor = voting()
-            .find(|target| voters.contains(&target.id) && target.obstacle.is_none() && target.may_lead);
-        successor.map_or_else(
-            || Step::Wait("all new nodes are drained or stopping".into()),
-            |to| Step::HandOver(to.id),
-        )
     }
 }
 
@@ -210,6 +207,32 @@ mod tests {
             }
             assert_eq!((stage, voters), (MoveStage::Leaving, new));
         }
+    }
+
+    #[test]
+    fn a_drained_node_does_not_get_or_keep_the_only_vote_of_the_new_cell() {
+        let step = |voters: &[NodeId], drained: &[NodeId]| {
+            let (info, all) = (NodeInfo::default, [1, 4, 5, 6]);
+            let targets = [4, 5, 6].map(|id| Target {
+                id,
+                info: info(),
+                votes: true,
+                obstacle: None,
+                may_lead: !drained.contains(&id),
+            });
+            let (membership, owners, responding) = (&membership(&[voters], &all), &[1].into(), &all.into());
+            next(&View {
+                me: 1,
+                stage: MoveStage::Switching,
+                membership,
+                targets: &targets,
+                owners,
+                responding,
+            })
+        };
+        assert_eq!(step(&[1], &[4]), Step::SetVoters([1, 5].into()));
+        assert_eq!(step(&[1, 4], &[4]), Step::SetVoters([1, 5].into()));
+        assert!(matches!(step(&[1], &[4, 5, 6]), Step::Wait(_)));
     }
 
     #[test]

@@ -99,6 +99,7 @@ pub(crate) fn has_been_elsewhere(shard: &CellShard) -> bool {
     shard.is_lost()
         || shard.transfer.is_some()
         || !shard.previous_cell.is_empty()
+        || !shard.abandoned_cell.is_empty()
         || !shard.left_disks.is_empty()
 }
 
@@ -130,7 +131,10 @@ pub(crate) fn abandon(catalogue: &mut Catalogue, lost: &str, has_backup: bool) {
         Some((MoveStage::Switching, other)) if seen.cell == lost && !has_backup => {
             arrive(shard, other, generation)
         }
-        Some((_, other)) if seen.cell == lost || other == lost => {
+        Some((stage, other)) if seen.cell == lost || other == lost => {
+            if stage == MoveStage::Switching {
+                other.clone_into(&mut shard.abandoned_cell);
+            }
             shard.transfer = transfer(other, MoveStage::Leaving)
         }
         _ => {}
@@ -290,6 +294,19 @@ mod tests {
             start_new_cluster(&mut catalogue, &first).unwrap();
             assert_eq!(catalogue.shards[1].cell, before);
         }
+    }
+
+    #[test]
+    fn the_new_cell_of_an_abandoned_move_is_restored_with_its_copy_and_erases_it() {
+        let mut catalogue = moved(1);
+        give_up(&mut catalogue, "eu/2", true).unwrap();
+        let seen = catalogue.shards[1].clone();
+        advance(&mut catalogue, &seen, &[]);
+        let member =
+            CellMember { disk_id: disk("new"), cell: "eu/2".into(), generation: 6, ..CellMember::default() };
+        let candidate = Candidate { restored_shards: Some(vec![2, 3]), ..Candidate::empty(member) };
+        admit(&mut catalogue, &candidate, |_| true).unwrap();
+        assert_eq!(catalogue.shards[1].left_disks, [disk("new")]);
     }
 
     #[test]
