@@ -17,7 +17,7 @@ use openmls_rust_crypto::OpenMlsRustCrypto;
 use tokio::time::sleep;
 
 use crate::{
-    support::{QUIET, id, impatient, simulate, until},
+    support::{QUIET, Service, id, impatient, simulate, until},
     timeline_rules::{KINDS, idle, new_app, say},
     timelines::{running, texts},
 };
@@ -321,6 +321,21 @@ fn an_invitation_waits_again_if_its_decline_is_cancelled() {
     });
 }
 
+fn with_bob(kind: GroupKind) -> NewGroup {
+    NewGroup { kind, members: vec!["bob".into()], ..NewGroup::default() }
+}
+
+async fn delete_the_log_so_far(service: &Service, admin: &App, group: &Group) {
+    let (id, policy) = (logged(group), Policy { retain_entries: 3, ..Policy::default() });
+    let last = service.log(id).len() as u64;
+    admin.client().set_policy(id, policy).await.unwrap();
+    for _ in 0..4 {
+        say(group, "filler").await;
+        admin.client().update(id).await.unwrap();
+    }
+    service.pruned(id, last).await;
+}
+
 #[test]
 fn a_member_whose_removal_retention_has_deleted_notices_it_and_is_asked_at_the_next_invitation() {
     #[derive(Debug, Clone, Copy, PartialEq)]
@@ -336,11 +351,8 @@ fn a_member_whose_removal_retention_has_deleted_notices_it_and_is_asked_at_the_n
         simulate(async |service| {
             let ann = idle(service, "ann", Invitations::Accept).await;
             let bob = idle(service, "bob", Invitations::Ask).await;
-            let anns = ann
-                .create(NewGroup { kind, members: vec!["bob".into()], ..NewGroup::default() })
-                .await
-                .unwrap();
-            let (group, bobs) = (logged(&anns), bob.handle(anns.id().clone()));
+            let anns = ann.create(with_bob(kind)).await.unwrap();
+            let bobs = bob.handle(anns.id().clone());
             say(&anns, "old").await;
             bob.sync().await.unwrap();
             bobs.accept().unwrap();
@@ -350,13 +362,7 @@ fn a_member_whose_removal_retention_has_deleted_notices_it_and_is_asked_at_the_n
             if welcome == Welcome::Deleted {
                 anns.invite(&["bob"]).await.unwrap();
             }
-            let passed = service.log(group).len() as u64;
-            ann.client().set_policy(group, Policy { retain_entries: 3, ..Policy::default() }).await.unwrap();
-            for _ in 0..4 {
-                say(&anns, "filler").await;
-                ann.client().update(group).await.unwrap();
-            }
-            service.pruned(group, passed).await;
+            delete_the_log_so_far(service, &ann, &anns).await;
             if welcome == Welcome::Kept {
                 anns.invite(&["bob"]).await.unwrap();
             }
@@ -379,10 +385,7 @@ fn a_device_that_is_removed_and_added_again_follows_the_answer_of_its_person() {
             let ann = idle(service, "ann", Invitations::Accept).await;
             let phone = idle(service, "bob;device=phone", Invitations::Ask).await;
             let laptop = idle(service, "bob;device=laptop", Invitations::Ask).await;
-            let anns = ann
-                .create(NewGroup { kind, members: vec!["bob".into()], ..NewGroup::default() })
-                .await
-                .unwrap();
+            let anns = ann.create(with_bob(kind)).await.unwrap();
             phone.sync().await.unwrap();
             phone.handle(anns.id().clone()).accept().unwrap();
             phone.flush_changes().await.unwrap();
@@ -394,6 +397,60 @@ fn a_device_that_is_removed_and_added_again_follows_the_answer_of_its_person() {
             catch_up(&laptop).await;
             assert!(laptop.client().is_confirmed(logged(&anns)).unwrap(), "{kind:?}");
             assert_eq!(laptop.handle(anns.id().clone()).state().unwrap().status, GroupStatus::Member);
+        });
+    }
+}
+
+#[test]
+fn a_device_that_was_removed_alone_notices_it_after_retention() {
+    for kind in KINDS {
+        simulate(async |service| {
+            let ann = idle(service, "ann", Invitations::Accept).await;
+            let _phone = idle(service, "bob;device=phone", Invitations::Accept).await;
+            let laptop = idle(service, "bob;device=laptop", Invitations::Accept).await;
+            let anns = ann.create(with_bob(kind)).await.unwrap();
+            laptop.sync().await.unwrap();
+            ann.client().remove(logged(&anns), &[id("bob;device=laptop")]).await.unwrap();
+            delete_the_log_so_far(service, &ann, &anns).await;
+            service.back_up().await;
+            laptop.sync().await.unwrap();
+            assert_eq!(
+                laptop.handle(anns.id().clone()).state().unwrap().status,
+                GroupStatus::Removed,
+                "{kind:?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn after_a_restore_an_earlier_acceptance_answers_no_later_invitation() {
+    for (kind, is_before_restore) in KINDS.into_iter().flat_map(|kind| [(kind, true), (kind, false)]) {
+        simulate(async |service| {
+            let ann = idle(service, "ann", Invitations::Accept).await;
+            let bob = idle(service, "bob;device=phone", Invitations::Ask).await;
+            let anns = ann.create(with_bob(kind)).await.unwrap();
+            bob.sync().await.unwrap();
+            bob.handle(anns.id().clone()).accept().unwrap();
+            bob.flush_changes().await.unwrap();
+            service.back_up().await;
+            let invite_again = async || {
+                anns.remove(&["bob"]).await.unwrap();
+                anns.invite(&["bob"]).await.unwrap();
+            };
+            if is_before_restore {
+                invite_again().await;
+            }
+            for _ in 0..10 {
+                say(&anns, "lost").await;
+            }
+            bob.sync().await.unwrap();
+            service.restore().await;
+            if !is_before_restore {
+                invite_again().await;
+            }
+            catch_up(&bob).await;
+            assert!(is_invited(&bob, &anns), "{kind:?} {is_before_restore}");
         });
     }
 }

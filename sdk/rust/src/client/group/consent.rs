@@ -1,12 +1,16 @@
 //! Invitations that wait for the user's answer, on this device or on another.
 
-use concordat_proto::log::v1::{OwnGroup, Participation};
+use concordat_proto::{
+    gateway::v1::ReadEntriesRequest,
+    log::v1::{OwnGroup, Participation},
+};
 use group_log::GroupId;
 
 use super::GroupDriver;
 use crate::{
-    client::{Client, Scope},
+    client::{Client, Retries, Scope},
     error::Error,
+    groups::common::wire,
     intents::Action,
     model::{ExternalJoinReason, LeftReason},
     store::{GroupRecord, Status, account, groups, timeline},
@@ -135,7 +139,10 @@ impl GroupDriver<'_> {
             let is_unknown =
                 own.participation() == Participation::Member && !own.unanswered_inviter.is_empty();
             let is_this_stay = own.since_seq > record.last_stay_end && own.since_seq <= record.seq;
-            let shares = is_unknown && is_this_stay && record.status == Status::Active;
+            let shares = is_unknown
+                && is_this_stay
+                && record.status == Status::Active
+                && self.is_same_log(&record).await?;
             return if shares { self.share_consent(record.seq) } else { Ok(()) };
         }
         let Some(before) = unanswered.filter(|before| is_same_stay(before, &record)) else { return Ok(()) };
@@ -159,8 +166,8 @@ impl GroupDriver<'_> {
 
     /// Before a Welcome of the log replaces what this client has: the person may have answered the last invitation while this device was
     /// offline, or the stay may have ended in entries that it cannot read.
-    pub(super) async fn follow_earlier_answer(&self, leaves_branch: bool) -> Result<(), Error> {
-        let Ok(record) = self.record() else { return Ok(()) };
+    pub(super) async fn follow_earlier_answer(&self, leaves_branch: bool) -> Result<Listing, Error> {
+        let Ok(record) = self.record() else { return Ok(Listing::Unknown) };
         // A member that can read on needs no Welcome.
         let is_out_of_place =
             !leaves_branch && matches!(record.status, Status::Active | Status::Stuck { .. });
@@ -170,9 +177,9 @@ impl GroupDriver<'_> {
         let is_open =
             (record.unconfirmed || is_unjoined) && (record.has_ended() || record.has_lost_its_place());
         if !is_on_branch(&record) && (is_open || (is_out_of_place && self.account().asks())) {
-            self.ask_for_answer(is_out_of_place).await?;
+            return self.ask_for_answer(is_out_of_place).await;
         }
-        Ok(())
+        Ok(Listing::Unknown)
     }
 
     /// Asks the service about the person's stay in this group, and applies what it says. `is_out_of_place` means that the client cannot
@@ -189,15 +196,34 @@ impl GroupDriver<'_> {
         }
     }
 
-    /// Whether the service says that the stay of an active member is over. A refusal alone does not show that: it may come from a gateway
-    /// that lacks the member's addition, or be the answer to a wrong token.
-    pub(super) async fn is_listed_as_ended(&self, record: &GroupRecord) -> bool {
-        if record.status != Status::Active || is_on_branch(record) {
-            return false;
+    /// After the Welcome of the entry `seq` has brought a removed device back: if its person has stayed throughout, their answer still
+    /// holds. Only in a verified group does the service see that. Without the service, the user is asked.
+    pub(super) async fn follow_continued_stay(&self, seq: u64) -> Result<(), Error> {
+        let record = self.record()?;
+        let is_verified = record.provenance.as_ref().is_some_and(|of| of.has_verified_leaves);
+        if !(record.unconfirmed && is_verified && self.account().asks()) {
+            return Ok(());
         }
-        let Ok((Some(own), _)) = self.account().own_group(self.group).await else { return false };
-        let has_departed = own.participation() != Participation::Member;
-        own.since_seq > record.seq || (has_departed && own.since_seq > record.last_stay_end)
+        let listed = self.client.context(Retries::Never).account().own_group(self.group).await;
+        let Ok((Some(own), _)) = listed else { return Ok(()) };
+        if own.participation() != Participation::Member || !(1..seq).contains(&own.since_seq) {
+            return Ok(());
+        }
+        self.with(|work| {
+            work.record.last_stay_end = work.record.last_stay_end.min(own.since_seq - 1);
+            Ok(())
+        })?;
+        self.apply_listed(&own, &self.record()?, false)
+    }
+
+    /// Whether the log is the one that this client has read. After a restore, the same positions name other entries.
+    async fn is_same_log(&self, record: &GroupRecord) -> Result<bool, Error> {
+        let (group_id, cursor) = (self.group.to_bytes(), Some(wire::cursor(record)));
+        let request = ReadEntriesRequest { group_id, cursor, max_entries: 1, linearizable: true };
+        match self.transport().read_entries(request).await.map_err(Error::from) {
+            Err(error) if error.is_temporary() && !error.is_out_of_place() => Err(error),
+            read => Ok(read.is_ok()),
+        }
     }
 
     fn apply_listed(&self, own: &OwnGroup, record: &GroupRecord, is_out_of_place: bool) -> Result<(), Error> {
@@ -212,10 +238,7 @@ impl GroupDriver<'_> {
         if is_over && cannot_read && self.account().asks() {
             self.find_removed()?;
         }
-        // Where the service sees every removal, its stay is the person's, even if this device was removed and added again during it.
-        let is_verified = record.provenance.as_ref().is_some_and(|of| of.has_verified_leaves);
-        let after = if is_verified { 0 } else { record.last_stay_end };
-        match answer_at(own, after, seq).filter(|_| !is_in_use) {
+        match answer_at(own, record.last_stay_end, seq).filter(|_| !is_in_use) {
             Some(Answer::Declined) if record.is_declined => Ok(()),
             Some(answer) => self.store_answer(answer, record),
             None => Ok(()),
@@ -244,7 +267,7 @@ impl GroupDriver<'_> {
 pub(super) enum Listing {
     Found(OwnGroup),
     Absent,
-    /// The list was refused, or the group may be in a cell that is unavailable.
+    /// The list was not requested or was refused, or the group may be in a cell that is unavailable.
     Unknown,
 }
 

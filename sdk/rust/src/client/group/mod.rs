@@ -22,6 +22,7 @@ mod roles;
 mod run;
 mod sync;
 mod transient;
+mod unseen_removal;
 mod upkeep;
 mod upload;
 mod verification;

@@ -259,7 +259,7 @@ impl GroupDriver<'_> {
     /// The GroupInfo that an external commit starts from. It needs a quorum, because members elsewhere could
     /// not process an external commit on a losing branch. It may come from a lagging node, so the quorum's
     /// head is returned too.
-    async fn newest_state(&self, reason: ExternalJoinReason) -> Result<(Head, External), Error> {
+    pub(super) async fn newest_state(&self, reason: ExternalJoinReason) -> Result<(Head, External), Error> {
         let broken = |e: HashLengthError| Error::Protocol(e.to_string());
         let request = GetHeadRequest { group_id: self.group.to_bytes(), linearizable: true };
         let newest = self.retry(|| self.transport().get_head(request.clone())).await?;

@@ -174,7 +174,7 @@ impl GroupDriver<'_> {
                 Err(error)
                     if may_branch
                         && error.reason == Some(Reason::PermissionDenied)
-                        && Box::pin(self.is_listed_as_ended(&record)).await =>
+                        && Box::pin(self.confirms_removal(&record)).await =>
                 {
                     self.find_removed()?;
                     return if seq == 0 { Ok(()) } else { Err(error.into()) };

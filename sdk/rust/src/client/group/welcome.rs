@@ -8,7 +8,7 @@ use futures::StreamExt;
 use group_log::{Accepted, ChainHash, GroupKind, Policy, StateId};
 use openmls::prelude::{RatchetTreeIn, tls_codec::Deserialize};
 
-use super::GroupDriver;
+use super::{GroupDriver, consent::Listing};
 use crate::{
     error::Error,
     event::EventKind,
@@ -210,15 +210,19 @@ impl GroupDriver<'_> {
     /// Returns whether this client is a member afterwards.
     async fn join_by(&self, welcome: PendingWelcome, leaves_branch: bool) -> Result<bool, Error> {
         let kind = wire::kind(welcome.kind)?;
-        if welcome.seq > 0 {
-            self.follow_earlier_answer(leaves_branch).await?;
-        }
+        let listing = match welcome.seq {
+            0 => Listing::Unknown,
+            _ => Box::pin(self.follow_earlier_answer(leaves_branch)).await?,
+        };
         // A member that was removed since may still read the messages from its membership.
         let (head, is_removed) = match self.head_of(kind).await {
             Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) => (None, true),
             head => (head?, false),
         };
         let Some(entry) = self.accepted_entry(&welcome).await? else { return Ok(false) };
+        if let Listing::Found(own) = listing {
+            self.end_stay_before(&own, welcome.seq, entry.accepted_ms)?;
+        }
         // The cluster has checked the blocks for a Welcome of the log, but a site may not have them for one
         // of its branches.
         if welcome.seq == 0 && self.account().has_blocked(&entry.author.0)? {
@@ -256,6 +260,9 @@ impl GroupDriver<'_> {
         let join =
             |invitation| self.begin(|db, crypto| Work::join_welcome(db, crypto, invitation, policy, private));
         let read_up_to = self.record().map_or(0, |record| record.seq);
+        let was_removed = self.record().is_ok_and(|record| {
+            matches!(record.status, Status::Left(LeftReason::Removed { .. } | LeftReason::RemovedUnseen))
+        });
         let used_up = match join(invitation.clone()) {
             // Whether a Welcome has the ratchet tree shows only when it is decrypted.
             Err(error @ (Error::Mls { .. } | Error::Demls(_)))
@@ -269,6 +276,9 @@ impl GroupDriver<'_> {
         // The Welcome used the last-resort KeyPackage. Replace it, because reuse weakens forward secrecy.
         if !used_up {
             self.key_packages().retire_key_packages()?;
+        }
+        if was_removed && welcome.seq > 0 {
+            Box::pin(self.follow_continued_stay(welcome.seq)).await?;
         }
         self.limit_invitation(self.retries).await?;
         if self.record()?.is_dormant() {
