@@ -51,7 +51,6 @@ pub(crate) fn check(
     let has_unexplained_shard = catalogue.shards.iter().any(|of| {
         let is_explained = of.cell == cell
             || of.previous_cell == cell
-            || of.abandoned_cell == cell
             || of.is_lost()
             || of.moving().is_some_and(|(_, other)| other == cell);
         !is_explained && backup.tags.contains(&of.tag)

@@ -95,7 +95,7 @@ pub(super) async fn give_up(
         println!("cell {cell} of cluster {} has the shards {}", through.cluster_id, list(&shards));
         if let Some(Moving { progress, .. }) = moving {
             println!(
-                "{progress}: the move ends here, and one of the two copies is erased (see \"Move a shard\" in the manual)"
+                "{progress}: only the cell that `admin status` lists for the shard can restore it, and a surviving cell may need a restore too (see \"Move a shard\" in the manual)"
             );
         }
         let mut members = members(&through);

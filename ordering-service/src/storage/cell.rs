@@ -30,7 +30,7 @@ pub struct Origin {
     pub cluster_id: String,
     /// The number of the last revocation or erasure in the backup's copy of the directory.
     pub last_restriction: u64,
-    /// The tags of the backup's data shards.
+    /// The tags of the data shards that the backup's directory lists in its cell.
     pub tags: Vec<Vec<u8>>,
     /// `restore --ignore-directory`.
     pub ignores_directory: bool,

@@ -99,7 +99,7 @@ pub(crate) fn has_been_elsewhere(shard: &CellShard) -> bool {
     shard.is_lost()
         || shard.transfer.is_some()
         || !shard.previous_cell.is_empty()
-        || !shard.abandoned_cell.is_empty()
+        || shard.has_abandoned_copy
         || !shard.left_disks.is_empty()
 }
 
@@ -132,9 +132,7 @@ pub(crate) fn abandon(catalogue: &mut Catalogue, lost: &str, has_backup: bool) {
             arrive(shard, other, generation)
         }
         Some((stage, other)) if seen.cell == lost || other == lost => {
-            if stage == MoveStage::Switching {
-                other.clone_into(&mut shard.abandoned_cell);
-            }
+            shard.has_abandoned_copy |= stage == MoveStage::Switching;
             shard.transfer = transfer(other, MoveStage::Leaving)
         }
         _ => {}
