@@ -164,6 +164,7 @@ impl ShardReader {
                         kind: log::GroupKind::from(head.kind).into(),
                         participation: log::Participation::from(participant.departure).into(),
                         since_seq: participant.since_seq,
+                        since_ms: participant.since_ms,
                         unanswered_inviter: participant.unanswered.map_or(Bytes::new(), |id| id.to_bytes()),
                         earlier: (participant.earlier.iter())
                             .map(|of| log::EarlierAnswer {

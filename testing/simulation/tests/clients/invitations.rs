@@ -424,33 +424,50 @@ fn a_device_that_was_removed_alone_notices_it_after_retention() {
 }
 
 #[test]
-fn after_a_restore_an_earlier_acceptance_answers_no_later_invitation() {
-    for (kind, is_before_restore) in KINDS.into_iter().flat_map(|kind| [(kind, true), (kind, false)]) {
+fn after_a_restore_no_earlier_answer_or_removal_hides_a_later_invitation() {
+    /// What happens between the backup and the restore.
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    enum Lost {
+        Messages,
+        UnsentAcceptance,
+        Removal,
+        SecondInvitation,
+    }
+    let all = [Lost::Messages, Lost::UnsentAcceptance, Lost::Removal, Lost::SecondInvitation];
+    for (kind, lost) in KINDS.into_iter().flat_map(|kind| all.map(|lost| (kind, lost))) {
         simulate(async |service| {
             let ann = idle(service, "ann", Invitations::Accept).await;
             let bob = idle(service, "bob;device=phone", Invitations::Ask).await;
             let anns = ann.create(with_bob(kind)).await.unwrap();
+            let bobs = bob.handle(anns.id().clone());
             bob.sync().await.unwrap();
-            bob.handle(anns.id().clone()).accept().unwrap();
-            bob.flush_changes().await.unwrap();
-            service.back_up().await;
-            let invite_again = async || {
-                anns.remove(&["bob"]).await.unwrap();
-                anns.invite(&["bob"]).await.unwrap();
-            };
-            if is_before_restore {
-                invite_again().await;
+            if lost != Lost::UnsentAcceptance {
+                bobs.accept().unwrap();
+                bob.flush_changes().await.unwrap();
             }
+            service.back_up().await;
             for _ in 0..10 {
                 say(&anns, "lost").await;
             }
-            bob.sync().await.unwrap();
-            service.restore().await;
-            if !is_before_restore {
-                invite_again().await;
+            if matches!(lost, Lost::Removal | Lost::SecondInvitation) {
+                anns.remove(&["bob"]).await.unwrap();
             }
+            if lost == Lost::SecondInvitation {
+                anns.invite(&["bob"]).await.unwrap();
+            }
+            bob.sync().await.unwrap();
+            if lost == Lost::UnsentAcceptance {
+                bobs.accept().unwrap();
+            }
+            service.restore().await;
+            if lost != Lost::SecondInvitation {
+                ann.sync().await.unwrap();
+                anns.remove(&["bob"]).await.unwrap();
+                anns.invite(&["bob"]).await.unwrap();
+            }
+            bob.flush_changes().await.unwrap();
             catch_up(&bob).await;
-            assert!(is_invited(&bob, &anns), "{kind:?} {is_before_restore}");
+            assert!(is_invited(&bob, &anns), "{kind:?} {lost:?}");
         });
     }
 }

@@ -2,6 +2,7 @@
 //! performed in order.
 
 use concordat_proto::gateway::v1::{AnswerGroupRequest, RevokeDeviceRequest, SetBlockedRequest};
+use group_log::GroupId;
 use rusqlite::Connection;
 use tonic::Code;
 
@@ -176,7 +177,10 @@ impl Account<'_> {
             Action::Accept { group, seq } => {
                 let request =
                     AnswerGroupRequest { group_id: group.clone().into(), accept_seq: *seq, dismiss: false };
-                self.transport().answer_group(request).await?;
+                let id = GroupId::new(group.clone()).map_err(|error| Error::Invalid(error.to_string()))?;
+                if Box::pin(self.driver(&id).is_acceptance_current()).await? {
+                    self.transport().answer_group(request).await?;
+                }
             }
             Action::ShareMarks => self.exchange_marks(true).await?,
             Action::Revoke(device) => {

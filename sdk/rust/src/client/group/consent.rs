@@ -1,16 +1,12 @@
 //! Invitations that wait for the user's answer, on this device or on another.
 
-use concordat_proto::{
-    gateway::v1::ReadEntriesRequest,
-    log::v1::{OwnGroup, Participation},
-};
+use concordat_proto::log::v1::{OwnGroup, Participation};
 use group_log::GroupId;
 
-use super::GroupDriver;
+use super::{GroupDriver, unseen_removal::Log};
 use crate::{
     client::{Client, Retries, Scope},
     error::Error,
-    groups::common::wire,
     intents::Action,
     model::{ExternalJoinReason, LeftReason},
     store::{GroupRecord, Status, account, groups, timeline},
@@ -81,8 +77,8 @@ impl GroupDriver<'_> {
     fn confirm_group(&self) -> Result<(), Error> {
         let record = self.record()?;
         if record.unconfirmed {
-            self.share_consent(record.seq)?;
             self.store_answer(Answer::Accepted, &record)?;
+            self.share_consent(record.seq)?;
         }
         Ok(())
     }
@@ -95,6 +91,12 @@ impl GroupDriver<'_> {
         } else {
             self.account().store_intent(Action::Accept { group: self.group.as_bytes().to_vec(), seq })
         }
+    }
+
+    /// Whether a stored acceptance is still for the present invitation. After a restore, its position may be one of a later invitation.
+    pub(crate) async fn is_acceptance_current(&self) -> Result<bool, Error> {
+        let Ok(record) = self.record() else { return Ok(true) };
+        Ok(!record.unconfirmed && self.compare_log(&record).await? != Log::Replaced)
     }
 
     async fn decline(&self) -> Result<(), Error> {
@@ -142,7 +144,7 @@ impl GroupDriver<'_> {
             let shares = is_unknown
                 && is_this_stay
                 && record.status == Status::Active
-                && self.is_same_log(&record).await?;
+                && self.compare_log(&record).await? == Log::Same;
             return if shares { self.share_consent(record.seq) } else { Ok(()) };
         }
         let Some(before) = unanswered.filter(|before| is_same_stay(before, &record)) else { return Ok(()) };
@@ -166,8 +168,8 @@ impl GroupDriver<'_> {
 
     /// Before a Welcome of the log replaces what this client has: the person may have answered the last invitation while this device was
     /// offline, or the stay may have ended in entries that it cannot read.
-    pub(super) async fn follow_earlier_answer(&self, leaves_branch: bool) -> Result<Listing, Error> {
-        let Ok(record) = self.record() else { return Ok(Listing::Unknown) };
+    pub(super) async fn follow_earlier_answer(&self, leaves_branch: bool) -> Result<(), Error> {
+        let Ok(record) = self.record() else { return Ok(()) };
         // A member that can read on needs no Welcome.
         let is_out_of_place =
             !leaves_branch && matches!(record.status, Status::Active | Status::Stuck { .. });
@@ -177,9 +179,9 @@ impl GroupDriver<'_> {
         let is_open =
             (record.unconfirmed || is_unjoined) && (record.has_ended() || record.has_lost_its_place());
         if !is_on_branch(&record) && (is_open || (is_out_of_place && self.account().asks())) {
-            return self.ask_for_answer(is_out_of_place).await;
+            self.ask_for_answer(is_out_of_place).await?;
         }
-        Ok(Listing::Unknown)
+        Ok(())
     }
 
     /// Asks the service about the person's stay in this group, and applies what it says. `is_out_of_place` means that the client cannot
@@ -216,27 +218,25 @@ impl GroupDriver<'_> {
         self.apply_listed(&own, &self.record()?, false)
     }
 
-    /// Whether the log is the one that this client has read. After a restore, the same positions name other entries.
-    async fn is_same_log(&self, record: &GroupRecord) -> Result<bool, Error> {
-        let (group_id, cursor) = (self.group.to_bytes(), Some(wire::cursor(record)));
-        let request = ReadEntriesRequest { group_id, cursor, max_entries: 1, linearizable: true };
-        match self.transport().read_entries(request).await.map_err(Error::from) {
-            Err(error) if error.is_temporary() && !error.is_out_of_place() => Err(error),
-            read => Ok(read.is_ok()),
-        }
-    }
-
     fn apply_listed(&self, own: &OwnGroup, record: &GroupRecord, is_out_of_place: bool) -> Result<(), Error> {
         // One commit can end a stay and begin the next.
         let seq = record.seq.saturating_sub(record.has_new_leaf.into());
         let is_in_use = !record.unconfirmed && record.status != Status::Joining;
         let is_over = own.since_seq > seq || (!is_in_use && own.participation() != Participation::Member);
+        // Positions cannot show this after a restore, when the log may be shorter than the one that this client has read.
+        let is_invited_again = is_in_use
+            && own.participation() == Participation::Member
+            && !own.unanswered_inviter.is_empty()
+            && own.since_ms > record.joined_ms;
         let now = self.record()?;
         let cannot_read = (is_out_of_place && now.takes_part() && now.seq == record.seq)
             || (record.has_lost_its_place() && now.has_lost_its_place());
         // Such a device would never see its removal, and would carry its answer and its outbox into the next stay.
-        if is_over && cannot_read && self.account().asks() {
+        if (is_over || is_invited_again) && cannot_read && self.account().asks() {
             self.find_removed()?;
+            if is_invited_again {
+                self.rewind_before(own.since_seq)?;
+            }
         }
         match answer_at(own, record.last_stay_end, seq).filter(|_| !is_in_use) {
             Some(Answer::Declined) if record.is_declined => Ok(()),
@@ -267,7 +267,7 @@ impl GroupDriver<'_> {
 pub(super) enum Listing {
     Found(OwnGroup),
     Absent,
-    /// The list was not requested or was refused, or the group may be in a cell that is unavailable.
+    /// The list was refused, or the group may be in a cell that is unavailable.
     Unknown,
 }
 

@@ -2,11 +2,15 @@
 //!
 //! Invariant: a refusal alone never ends a stay. It may come from a gateway that lacks the member's addition, or answer a wrong token.
 
-use concordat_proto::log::v1::{OwnGroup, Participation};
+use concordat_proto::{
+    gateway::v1::ReadEntriesRequest,
+    log::v1::{Participation, Reason},
+};
 
 use super::{GroupDriver, consent::is_on_branch};
 use crate::{
     error::Error,
+    groups::common::wire,
     model::ExternalJoinReason,
     store::{GroupRecord, Status},
 };
@@ -27,29 +31,41 @@ impl GroupDriver<'_> {
             && newest.read().is_ok_and(|of| ExternalJoinReason::Invited.check(&of.tree, self.me()).is_err())
     }
 
-    /// Ends the present stay if the entry `seq` has begun another one after this device joined. Positions cannot show this after a restore,
-    /// when the log may be shorter than the one that this client has read. An addition that only repeats a lost one has no earlier stay.
-    pub(super) fn end_stay_before(
-        &self,
-        own: &OwnGroup,
-        seq: u64,
-        accepted_ms: Option<u64>,
-    ) -> Result<(), Error> {
-        let record = self.record()?;
-        let holds_state = matches!(record.status, Status::Active | Status::Stuck { .. });
-        let is_next_stay = own.since_seq == seq
-            && !own.earlier.is_empty()
-            && accepted_ms.is_some_and(|at| at > record.joined_ms);
-        if !(holds_state && is_next_stay && self.account().asks()) {
-            return Ok(());
+    /// Finds out whether the service's log is the one that this client has read.
+    pub(super) async fn compare_log(&self, record: &GroupRecord) -> Result<Log, Error> {
+        // A site does not confirm the end of its copy, so a quorum is asked only if the log seems shorter.
+        for linearizable in [false, true] {
+            let (group_id, cursor) = (self.group.to_bytes(), Some(wire::cursor(record)));
+            let request = ReadEntriesRequest { group_id, cursor, max_entries: 1, linearizable };
+            match self.transport().read_entries(request).await {
+                Ok(_) => return Ok(Log::Same),
+                Err(error) if error.reason == Some(Reason::CursorAhead) => {}
+                Err(error) if error.reason == Some(Reason::CursorMismatch) => break,
+                Err(error) if error.is_temporary() => return Err(error.into()),
+                Err(_) => return Ok(Log::Unknown),
+            }
         }
-        self.find_removed()?;
-        // At its old position, this client would take the Welcome and the list for old news.
+        Ok(Log::Replaced)
+    }
+
+    /// Moves a former member's position before the entry `seq` of a log that was replaced. It would otherwise take the invitation in that
+    /// entry for an old one.
+    pub(super) fn rewind_before(&self, seq: u64) -> Result<(), Error> {
         self.with(|work| {
             let old = work.record.clone();
-            (work.record.seq, work.record.sent_up_to) = (old.seq.min(seq - 1), 0);
+            (work.record.seq, work.record.sent_up_to) = (old.seq.min(seq.saturating_sub(1)), 0);
             work.record.number_after(&old);
             Ok(())
         })
     }
+}
+
+/// How the service's log relates to the one that this client has read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Log {
+    Same,
+    /// The cluster was restored, so the same positions name other entries.
+    Replaced,
+    /// This client may not read at its position, or retention has passed it.
+    Unknown,
 }

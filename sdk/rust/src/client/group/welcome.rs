@@ -8,7 +8,7 @@ use futures::StreamExt;
 use group_log::{Accepted, ChainHash, GroupKind, Policy, StateId};
 use openmls::prelude::{RatchetTreeIn, tls_codec::Deserialize};
 
-use super::{GroupDriver, consent::Listing};
+use super::{GroupDriver, unseen_removal::Log};
 use crate::{
     error::Error,
     event::EventKind,
@@ -156,6 +156,11 @@ impl GroupDriver<'_> {
                 }
         };
         let mut is_past = is_past(&record);
+        let has_left = matches!(record.status, Status::Left(_));
+        if is_past && has_left && Box::pin(self.compare_log(&record)).await? == Log::Replaced {
+            self.rewind_before(welcome.seq)?;
+            is_past = false;
+        }
         if record.status == Status::Active {
             // Reads the log first, because this client may have been removed and added again, or the log may
             // have been replaced.
@@ -210,19 +215,15 @@ impl GroupDriver<'_> {
     /// Returns whether this client is a member afterwards.
     async fn join_by(&self, welcome: PendingWelcome, leaves_branch: bool) -> Result<bool, Error> {
         let kind = wire::kind(welcome.kind)?;
-        let listing = match welcome.seq {
-            0 => Listing::Unknown,
-            _ => Box::pin(self.follow_earlier_answer(leaves_branch)).await?,
-        };
+        if welcome.seq > 0 {
+            Box::pin(self.follow_earlier_answer(leaves_branch)).await?;
+        }
         // A member that was removed since may still read the messages from its membership.
         let (head, is_removed) = match self.head_of(kind).await {
             Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) => (None, true),
             head => (head?, false),
         };
         let Some(entry) = self.accepted_entry(&welcome).await? else { return Ok(false) };
-        if let Listing::Found(own) = listing {
-            self.end_stay_before(&own, welcome.seq, entry.accepted_ms)?;
-        }
         // The cluster has checked the blocks for a Welcome of the log, but a site may not have them for one
         // of its branches.
         if welcome.seq == 0 && self.account().has_blocked(&entry.author.0)? {
