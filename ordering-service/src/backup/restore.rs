@@ -113,11 +113,10 @@ impl<'a> Plan<'a> {
         let origin = Origin {
             cluster_id: first.cluster_id.clone(),
             last_restriction: facts.last_restriction,
-            // The copy of a shard that was still on its way here has nothing that its own cell lacks.
+            catalogue_version: catalogue.version,
             tags: shards
                 .iter()
-                .filter_map(|(shard, _)| catalogue.shard(*shard).filter(|of| of.cell == cell.as_str()))
-                .map(|of| of.tag.to_vec())
+                .filter_map(|(shard, _)| Some(catalogue.shard(*shard)?.tag.to_vec()))
                 .collect(),
             ignores_directory,
         };

@@ -1,7 +1,7 @@
 //! The pure rules for which backups a cluster accepts as a lost cell.
 //!
 //! Invariant: a restored cell comes from this cluster or from one that this cluster was restored from, and its backup knows no revocation
-//! that this cluster lacks. Only the operator can waive the second half. The tags of the shards must match in any case.
+//! and no move of one of its shards that this cluster lacks. Only the operator can waive the second half. The tags of the shards must match in any case.
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -14,10 +14,13 @@ use super::rules::Rejection;
 use crate::{limits::FORMER_CLUSTERS, storage::cell::Origin};
 
 impl From<Origin> for BackupOrigin {
-    fn from(Origin { cluster_id, last_restriction, tags, ignores_directory }: Origin) -> Self {
+    fn from(
+        Origin { cluster_id, last_restriction, catalogue_version, tags, ignores_directory }: Origin,
+    ) -> Self {
         Self {
             cluster_id,
             last_restriction,
+            catalogue_version,
             tags: tags.into_iter().map(Bytes::from).collect(),
             ignores_directory,
         }
@@ -31,6 +34,7 @@ pub(super) fn record(catalogue: &mut Catalogue, origin: &Origin) {
     former.push(FormerCluster {
         cluster_id: origin.cluster_id.clone(),
         last_restriction: origin.last_restriction,
+        catalogue_version: origin.catalogue_version,
     });
     former.drain(..former.len().saturating_sub(FORMER_CLUSTERS));
 }
@@ -47,14 +51,9 @@ pub(crate) fn check(
     let is_related = former.is_some() || backup.cluster_id == cluster_id;
     let has_shards = backup.tags.iter().all(|tag| catalogue.shards.iter().any(|shard| shard.tag == tag));
     let redo_main = format!("restore {MAIN_CELL} again with --directory-from and this cell's backup");
-    // The node would erase such a shard. A directory that was itself restored may not know of a later move to this cell.
-    let has_unexplained_shard = catalogue.shards.iter().any(|of| {
-        let is_explained = of.cell == cell
-            || of.previous_cell == cell
-            || of.is_lost()
-            || of.moving().is_some_and(|(_, other)| other == cell);
-        !is_explained && backup.tags.contains(&of.tag)
-    });
+    // The node would erase such a shard. That is safe only if the restored directory knew all that the backup's copy knows.
+    let has_foreign_shard =
+        catalogue.shards.iter().any(|of| of.cell != cell && !of.is_lost() && backup.tags.contains(&of.tag));
     match former {
         _ if !has_shards && is_related => {
             Err(format!("the backup has shards that this cluster's directory does not list: {redo_main}"))
@@ -72,22 +71,27 @@ pub(crate) fn check(
             "the backup knows revocations or erasures that were lost when {MAIN_CELL} was restored, so those devices are valid again: \
              {redo_main}, or restore this node again with --ignore-directory and repeat them"
         )),
-        Some(_) if has_unexplained_shard => Err(format!(
-            "the backup has a shard that the directory lists in another cell, and may have its newest state: {redo_main}, or restore this \
+        Some(former) if has_foreign_shard && backup.catalogue_version > former.catalogue_version => {
+            Err(format!(
+                "the backup has a shard that the directory lists in another cell, and may have its newest state: {redo_main}, or restore this \
              node again with --ignore-directory, which erases that shard from it"
-        )),
+            ))
+        }
         _ => Ok(()),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use concordat_proto::ordering::v1::{MoveStage, ShardMove};
+
     use super::{super::rules::initial, *};
 
     fn backup(cluster_id: &str, last_restriction: u64, tag: u8) -> Origin {
         Origin {
             cluster_id: cluster_id.into(),
             last_restriction,
+            catalogue_version: 7,
             tags: vec![vec![tag; 8]],
             ignores_directory: false,
         }
@@ -117,12 +121,17 @@ mod tests {
     fn a_restored_directory_does_not_erase_a_shard_whose_move_it_may_have_missed() {
         let mut catalogue = initial(1, &|| [1; 8]);
         record(&mut catalogue, &backup("first", 0, 1));
-        catalogue.shards[0].previous_cell = "eu/1".into();
+        let newer = |cluster_id| Origin { catalogue_version: 8, ..backup(cluster_id, 0, 1) };
+        // The shard may have moved back, or its move may have ended, since the restored copy.
+        catalogue.shards[0].previous_cell = "jp/1".into();
+        catalogue.shards[0].transfer =
+            Some(ShardMove { other_cell: "jp/1".into(), stage: MoveStage::Leaving.into() });
         let check = |cell, origin: Origin| check(&catalogue, "own", cell, &origin.into());
-        assert!(check("jp/1", backup("first", 0, 1)).unwrap_err().contains("--directory-from"));
-        assert_eq!(check("jp/1", Origin { ignores_directory: true, ..backup("first", 0, 1) }), Ok(()));
-        assert_eq!(check("eu/1", backup("first", 0, 1)), Ok(()));
-        assert_eq!(check("jp/1", backup("own", 0, 1)), Ok(()));
+        assert!(check("jp/1", newer("first")).unwrap_err().contains("--directory-from"));
+        assert_eq!(check("jp/1", Origin { ignores_directory: true, ..newer("first") }), Ok(()));
+        assert_eq!(check("jp/1", backup("first", 0, 1)), Ok(()));
+        assert_eq!(check("jp/1", newer("own")), Ok(()));
+        assert_eq!(check(MAIN_CELL, newer("first")), Ok(()));
     }
 
     #[test]

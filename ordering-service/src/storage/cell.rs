@@ -30,7 +30,9 @@ pub struct Origin {
     pub cluster_id: String,
     /// The number of the last revocation or erasure in the backup's copy of the directory.
     pub last_restriction: u64,
-    /// The tags of the data shards that the backup's directory lists in its cell.
+    /// The version of the catalogue in that copy.
+    pub catalogue_version: u64,
+    /// The tags of the backup's data shards.
     pub tags: Vec<Vec<u8>>,
     /// `restore --ignore-directory`.
     pub ignores_directory: bool,
@@ -84,7 +86,7 @@ mod tests {
         assert_eq!(fs::read_to_string(dir.path().join(FILE)).unwrap(), sample);
         assert_eq!(DiskCell::read(dir.path()).unwrap(), cell);
 
-        let restored = "\n[origin]\ncluster_id = \"c\"\nlast_restriction = 4\ntags = [[1, 2]]\nignores_directory = false\n";
+        let restored = "\n[origin]\ncluster_id = \"c\"\nlast_restriction = 4\ncatalogue_version = 0\ntags = [[1, 2]]\nignores_directory = false\n";
         let origin = Origin {
             cluster_id: "c".into(),
             last_restriction: 4,
