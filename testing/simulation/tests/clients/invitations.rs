@@ -471,3 +471,24 @@ fn after_a_restore_no_earlier_answer_or_removal_hides_a_later_invitation() {
         });
     }
 }
+
+#[test]
+fn a_welcome_that_a_restore_brings_back_does_not_bring_back_a_former_member() {
+    for kind in KINDS {
+        simulate(async |service| {
+            let ann = idle(service, "ann", Invitations::Accept).await;
+            let bob = idle(service, "bob;device=phone", Invitations::Ask).await;
+            let anns = ann.create(with_bob(kind)).await.unwrap();
+            let bobs = bob.handle(anns.id().clone());
+            service.back_up().await;
+            bob.sync().await.unwrap();
+            bobs.accept().unwrap();
+            say(&anns, "lost").await;
+            anns.remove(&["bob"]).await.unwrap();
+            bob.sync().await.unwrap();
+            service.restore().await;
+            catch_up(&bob).await;
+            assert_eq!(bobs.state().unwrap().status, GroupStatus::Removed, "{kind:?}");
+        });
+    }
+}

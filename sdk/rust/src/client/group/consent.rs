@@ -96,7 +96,17 @@ impl GroupDriver<'_> {
     /// Whether a stored acceptance is still for the present invitation. After a restore, its position may be one of a later invitation.
     pub(crate) async fn is_acceptance_current(&self) -> Result<bool, Error> {
         let Ok(record) = self.record() else { return Ok(true) };
-        Ok(!record.unconfirmed && self.compare_log(&record).await? != Log::Replaced)
+        if record.unconfirmed {
+            return Ok(false);
+        }
+        Ok(match self.compare_log(&record).await? {
+            Log::Same => true,
+            Log::Replaced => false,
+            Log::Unknown => {
+                let (own, _) = self.account().own_group(self.group).await?;
+                !own.is_some_and(|own| is_later_invitation(&own, &record))
+            }
+        })
     }
 
     async fn decline(&self) -> Result<(), Error> {
@@ -136,6 +146,11 @@ impl GroupDriver<'_> {
         unanswered: Option<&GroupRecord>,
     ) -> Result<(), Error> {
         let Ok(record) = self.record() else { return Ok(()) };
+        let seems_old = matches!(record.status, Status::Left(_)) && own.since_seq <= record.seq;
+        if seems_old && is_later_invitation(own, &record) && self.compare_log(&record).await? == Log::Replaced
+        {
+            return self.rewind_before(own.since_seq);
+        }
         if !record.unconfirmed {
             // This device accepted the invitation, and the service does not know yet.
             let is_unknown =
@@ -223,11 +238,7 @@ impl GroupDriver<'_> {
         let seq = record.seq.saturating_sub(record.has_new_leaf.into());
         let is_in_use = !record.unconfirmed && record.status != Status::Joining;
         let is_over = own.since_seq > seq || (!is_in_use && own.participation() != Participation::Member);
-        // Positions cannot show this after a restore, when the log may be shorter than the one that this client has read.
-        let is_invited_again = is_in_use
-            && own.participation() == Participation::Member
-            && !own.unanswered_inviter.is_empty()
-            && own.since_ms > record.joined_ms;
+        let is_invited_again = is_in_use && is_later_invitation(own, record);
         let now = self.record()?;
         let cannot_read = (is_out_of_place && now.takes_part() && now.seq == record.seq)
             || (record.has_lost_its_place() && now.has_lost_its_place());
@@ -296,6 +307,14 @@ fn answer_to_last_stay(own: &OwnGroup) -> Option<Answer> {
         Participation::Left => Some(Answer::Declined),
         _ => None,
     }
+}
+
+/// Whether the person has an unanswered invitation from after this device joined. Positions cannot show that after a restore, when the
+/// log may be shorter than the one that this client has read.
+fn is_later_invitation(own: &OwnGroup, record: &GroupRecord) -> bool {
+    own.participation() == Participation::Member
+        && !own.unanswered_inviter.is_empty()
+        && own.since_ms > record.joined_ms
 }
 
 fn is_same_stay(one: &GroupRecord, other: &GroupRecord) -> bool {

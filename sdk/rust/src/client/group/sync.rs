@@ -170,10 +170,10 @@ impl GroupDriver<'_> {
                         .find_branch_lost(error)
                         .and_then(|error| if seq == 0 { Ok(()) } else { Err(error.into()) });
                 }
-                // After retention, a gateway cannot tell a former member of a DeMLS group from a stranger.
+                // After retention, a gateway cannot tell a former member of a DeMLS group from a stranger. After a restore,
+                // the removal may seem to lie behind this client.
                 Err(error)
-                    if may_branch
-                        && error.reason == Some(Reason::PermissionDenied)
+                    if error.reason == Some(Reason::PermissionDenied)
                         && Box::pin(self.confirms_removal(&record)).await =>
                 {
                     self.find_removed()?;

@@ -157,7 +157,7 @@ impl GroupDriver<'_> {
         };
         let mut is_past = is_past(&record);
         let has_left = matches!(record.status, Status::Left(_));
-        if is_past && has_left && Box::pin(self.compare_log(&record)).await? == Log::Replaced {
+        if is_past && has_left && Box::pin(self.is_after_restore(welcome, &record)).await? {
             self.rewind_before(welcome.seq)?;
             is_past = false;
         }
@@ -180,6 +180,20 @@ impl GroupDriver<'_> {
         let is_decided =
             welcome.seq == 0 && record.status == Status::Waiting && record.epoch >= welcome.epoch;
         Ok(if is_past || is_decided { Need::None } else { Need::Joins })
+    }
+
+    /// Whether a Welcome was made after a restore. A restore also brings back Welcomes that this client has used.
+    async fn is_after_restore(&self, welcome: &PendingWelcome, record: &GroupRecord) -> Result<bool, Error> {
+        if self.compare_log(record).await? != Log::Replaced {
+            return Ok(false);
+        }
+        match self.accepted_entry(welcome).await {
+            Ok(entry) => {
+                Ok(entry.and_then(|entry| entry.accepted_ms).is_some_and(|at| at > record.joined_ms))
+            }
+            Err(error) if is_outage(&error) => Err(error),
+            Err(_) => Ok(false),
+        }
     }
 
     /// Whether a Welcome is of a branch that has removed this member before.
