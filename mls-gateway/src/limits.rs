@@ -410,6 +410,12 @@ pub(crate) const READ_PAGE_DEFAULT: u32 = 100;
 pub(crate) const LISTED_GROUPS_MAX: u32 = 100;
 /// Groups that are looked at side by side for such a page.
 pub(crate) const LISTED_GROUPS_AT_ONCE: usize = 16;
+/// Groups of one `GetLogEnds` call.
+pub(crate) const LOG_ENDS_MAX: usize = 1000;
+/// Groups of such a call that are read concurrently.
+pub(crate) const LOG_ENDS_AT_ONCE: usize = 64;
+/// How long a stalled cell can delay the ends of the other cells' logs.
+pub(crate) const LOG_ENDS_WAIT: Duration = Duration::from_secs(2);
 pub(crate) const KEY_PACKAGES_PER_UPLOAD_MAX: usize = 100;
 /// One KeyPackage, in bytes.
 pub(crate) const KEY_PACKAGE_BYTES_MAX: usize = 32 * 1024;

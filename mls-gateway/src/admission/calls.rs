@@ -14,7 +14,7 @@ use prost_types::{
 use crate::{
     limits::{
         BRANCH_IDS_MAX, CLIENT_MESSAGE_BYTES_MAX, KEY_PACKAGES_PER_UPLOAD_MAX, KNOWN_BRANCH_ENTRIES_MAX,
-        LISTEN_GROUPS_MAX, NEWCOMERS_MAX,
+        LISTEN_GROUPS_MAX, LOG_ENDS_MAX, NEWCOMERS_MAX,
     },
     quota::Traffic::{self, Reads, Writes},
 };
@@ -44,6 +44,7 @@ const CALLS: &[(&str, usize, Traffic)] = &[
     ("Gateway/OfferBranchEntries", 64 * KIB, Reads),
     ("Gateway/UploadBranchEntries", LARGE, Writes),
     ("Gateway/GetHead", SMALL, Reads),
+    ("Gateway/GetLogEnds", 256 * KIB, Reads),
     ("Gateway/GetGroupInfo", SMALL, Reads),
     ("Gateway/GetRatchetTree", SMALL, Reads),
     ("Gateway/ReportCommit", SMALL, Writes),
@@ -96,6 +97,7 @@ pub(super) const COUNTS: &[(&str, usize, Reason)] = &[
     ("ListenGroup.known_branch_entries", NESTED, Reason::Malformed),
     ("ChangeListenRequest.add", LISTEN_GROUPS_MAX, Reason::Malformed),
     ("ChangeListenRequest.drop", LISTEN_GROUPS_MAX, Reason::Malformed),
+    ("GetLogEndsRequest.group_ids", LOG_ENDS_MAX, Reason::TooLarge),
     ("InboxCursor.positions", 256, Reason::Malformed),
     ("ReadBranchEntriesRequest.entry_ids", BRANCH_IDS_MAX, Reason::Malformed),
     ("OfferBranchEntriesRequest.entry_ids", BRANCH_IDS_MAX, Reason::Malformed),

@@ -210,6 +210,15 @@ impl Gateway for Api {
         Ok(Response::new(self.delivery.get_head(&reader, request.into_inner()).await?))
     }
 
+    async fn get_log_ends(
+        &self,
+        request: Request<pb::GetLogEndsRequest>,
+    ) -> Result<Response<pb::GetLogEndsResponse>, Status> {
+        let reader = self.client(&request)?;
+        self.meter.read(&reader)?;
+        Ok(Response::new(self.delivery.get_log_ends(&reader, request.into_inner()).await))
+    }
+
     async fn get_group_info(
         &self,
         request: Request<pb::GetGroupInfoRequest>,

@@ -7,6 +7,7 @@ mod due;
 mod forkable;
 mod group;
 mod lifecycle;
+mod log_ends;
 mod ordered;
 mod people;
 mod placement;

@@ -181,6 +181,12 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a stalled group can block the other groups on the same stream.
 pub const LISTEN_STALL: Duration = Duration::from_secs(5);
 
+/// How long a sync waits for a stream that makes no progress, before it reads the groups itself.
+pub(crate) const STREAM_PROGRESS_WAIT: Duration = Duration::from_secs(1);
+
+/// Groups in one `GetLogEnds` call.
+pub(crate) const LOG_ENDS_PER_CALL: usize = 1000;
+
 /// Timeout for one connection attempt.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 

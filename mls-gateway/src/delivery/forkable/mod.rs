@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use concordat_proto::{gateway::v1::ReadEntriesResponse, log::v1::Head};
-use group_log::{ChainHash, ClientId, Cursor, GroupId, View, check_cursor};
+use group_log::{ChainHash, ClientId, Cursor, GroupId, View, check_cursor, fork::Mode};
 pub(crate) use residents::Residents;
 use tokio::time::timeout;
 
@@ -84,6 +84,14 @@ impl Forkable {
             return Err(self.copy.refusal().unwrap_or_else(|| delivery.cluster.no_quorum()));
         }
         delivery.check_mode(self.copy.shard)
+    }
+
+    /// Whether this gateway has no branch entries to deliver. Never at a site, which takes them at any time.
+    pub(super) async fn has_only_its_log(&self) -> Result<bool, StoreError> {
+        let copy = &self.copy;
+        Ok(!copy.is_site()
+            && copy.mode() == Mode::Ordered
+            && copy.queue_page(0, 1, 0).await?.entries.is_empty())
     }
 
     /// Waits until the copy has everything that was accepted before the call.

@@ -150,6 +150,7 @@ async fn every_rpc_against_every_standing(kind: GroupKind, has_roles: bool) {
         let Some(request) = row.foreign else {
             let is_group = row.server.takes_tokens();
             let own = [
+                "GetLogEnds",
                 "Listen",
                 "ListGroups",
                 "NewGroupId",

@@ -181,7 +181,8 @@ pub const ROWS: &[Row] = &[
     // The last that names the group: it is gone once its creator has called.
     governing("DeleteGroup", story::delete_group),
     foreign(Server::Gateway, "UploadKeyPackages", story::upload_key_packages),
-    // Each group of a Listen call is judged by itself.
+    // Each group of these three calls is judged by itself.
+    row(Server::Gateway, "GetLogEnds"),
     row(Server::Gateway, "Listen"),
     row(Server::Gateway, "ChangeListen"),
     row(Server::Gateway, "ListGroups"),

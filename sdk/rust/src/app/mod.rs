@@ -350,7 +350,9 @@ impl App {
     /// not hold up the others.
     pub async fn sync(&self) -> Result<(), Error> {
         self.receive_invitations(WELCOME_WAIT).await?;
-        let logged = self.client().group_ids()?.into_iter().map(AnyGroupId::Logged);
+        let logged = self.client().group_ids()?;
+        let current = self.client().context(Retries::Never).current_groups(&logged).await;
+        let logged = logged.into_iter().filter(|id| !current.contains(id)).map(AnyGroupId::Logged);
         let groups = logged.chain(self.dgroups().ids().into_iter().map(AnyGroupId::Dimls));
         // Each is tried once before any is retried, or groups of an unreachable region would take all turns.
         let first = self.sync_each(groups.collect(), Retries::Never).await;

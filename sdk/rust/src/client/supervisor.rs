@@ -45,6 +45,11 @@ struct State {
 }
 
 impl Supervisor {
+    /// Whether tasks follow the MLS and DeMLS groups.
+    pub(super) fn is_running(&self) -> bool {
+        lock(&self.state).runs > 0
+    }
+
     /// Starts the task of a DiMLS group. It does not depend on [`Running`].
     pub(super) fn start_dimls(&self, id: DgroupId, work: impl Future<Output = ()> + Send + 'static) {
         lock(&self.state).tasks.insert(Job::Dimls(id), Task::spawn(work));

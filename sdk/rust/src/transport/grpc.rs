@@ -9,17 +9,17 @@ use concordat_proto::{
         DeleteAccountResponse, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
         ForgetWakeupResponse, GetAccountRequest, GetAccountResponse, GetGroupInfoRequest,
         GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
-        GetRatchetTreeRequest, GetRatchetTreeResponse, GetTimeRequest, GetTimeResponse, ListDevicesRequest,
-        ListDevicesResponse, ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
-        ListGroupsOfDeviceResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, ListWakeupsRequest,
-        ListWakeupsResponse, ListenRequest, ListenResponse, NewGroupIdRequest, NewGroupIdResponse,
-        OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
-        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadRecordsRequest,
-        ReadRecordsResponse, RegisterWakeupRequest, RegisterWakeupResponse, RenewDeviceRequest,
-        RenewDeviceResponse, ReportCommitRequest, ReportCommitResponse, RevokeDeviceRequest,
-        RevokeDeviceResponse, SendTransientRequest, SendTransientResponse, SetBlockedRequest,
-        SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
-        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
+        GetLogEndsRequest, GetLogEndsResponse, GetRatchetTreeRequest, GetRatchetTreeResponse, GetTimeRequest,
+        GetTimeResponse, ListDevicesRequest, ListDevicesResponse, ListGoneMembersRequest,
+        ListGoneMembersResponse, ListGroupsOfDeviceRequest, ListGroupsOfDeviceResponse, ListOwnGroupsRequest,
+        ListOwnGroupsResponse, ListWakeupsRequest, ListWakeupsResponse, ListenRequest, ListenResponse,
+        NewGroupIdRequest, NewGroupIdResponse, OfferBranchEntriesRequest, OfferBranchEntriesResponse,
+        ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse,
+        ReadRecordsRequest, ReadRecordsResponse, RegisterWakeupRequest, RegisterWakeupResponse,
+        RenewDeviceRequest, RenewDeviceResponse, ReportCommitRequest, ReportCommitResponse,
+        RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest, SendTransientResponse,
+        SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest,
+        SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
         UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse, WatchWelcomesRequest,
         WriteRecordRequest, WriteRecordResponse, gateway_client::GatewayClient, people_client::PeopleClient,
         submit_response,
@@ -204,6 +204,10 @@ impl Transport for GrpcTransport {
         request: UploadBranchEntriesRequest,
     ) -> Call<'_, UploadBranchEntriesResponse> {
         call!(self, upload_branch_entries, request)
+    }
+
+    fn get_log_ends(&self, request: GetLogEndsRequest) -> Call<'_, GetLogEndsResponse> {
+        call!(self, get_log_ends, request)
     }
 
     fn get_head(&self, request: GetHeadRequest) -> Call<'_, Head> {

@@ -13,19 +13,19 @@ use concordat_proto::{
         ClaimKeyPackagesResponse, CloseGroupRequest, CreateGroupRequest, DeleteAccountRequest,
         DeleteAccountResponse, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
         ForgetWakeupResponse, GetAccountRequest, GetAccountResponse, GetGroupInfoResponse, GetHeadRequest,
-        GetKeyPackageStatusResponse, GetRatchetTreeRequest, GetRatchetTreeResponse, GetTimeRequest,
-        GetTimeResponse, ListDevicesRequest, ListDevicesResponse, ListGoneMembersRequest,
-        ListGoneMembersResponse, ListGroupsOfDeviceRequest, ListGroupsOfDeviceResponse, ListOwnGroupsRequest,
-        ListOwnGroupsResponse, ListWakeupsResponse, ListenRequest, ListenResponse, NewGroupIdRequest,
-        NewGroupIdResponse, OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
-        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadRecordsRequest,
-        ReadRecordsResponse, RegisterWakeupRequest, RegisterWakeupResponse, RenewDeviceRequest,
-        RenewDeviceResponse, ReportCommitRequest, ReportCommitResponse, RevokeDeviceRequest,
-        RevokeDeviceResponse, SendTransientRequest, SendTransientResponse, SetBlockedRequest,
-        SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
-        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
-        UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse, WatchWelcomesRequest,
-        WriteRecordRequest, WriteRecordResponse, submit_response,
+        GetKeyPackageStatusResponse, GetLogEndsRequest, GetLogEndsResponse, GetRatchetTreeRequest,
+        GetRatchetTreeResponse, GetTimeRequest, GetTimeResponse, ListDevicesRequest, ListDevicesResponse,
+        ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
+        ListGroupsOfDeviceResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, ListWakeupsResponse,
+        ListenRequest, ListenResponse, NewGroupIdRequest, NewGroupIdResponse, OfferBranchEntriesRequest,
+        OfferBranchEntriesResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
+        ReadEntriesResponse, ReadRecordsRequest, ReadRecordsResponse, RegisterWakeupRequest,
+        RegisterWakeupResponse, RenewDeviceRequest, RenewDeviceResponse, ReportCommitRequest,
+        ReportCommitResponse, RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest,
+        SendTransientResponse, SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest,
+        SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
+        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse,
+        WatchWelcomesRequest, WriteRecordRequest, WriteRecordResponse, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -101,6 +101,11 @@ pub trait Transport: Send + Sync + 'static {
     ) -> Call<'_, UploadBranchEntriesResponse>;
     /// Returns the head of a group's log.
     fn get_head(&self, request: GetHeadRequest) -> Call<'_, Head>;
+
+    /// Returns where the logs of many groups end. Without it, a sync makes a call for each group.
+    fn get_log_ends(&self, _: GetLogEndsRequest) -> Call<'_, GetLogEndsResponse> {
+        ready(Err(Status::unimplemented("this transport does not support GetLogEnds").into())).boxed()
+    }
     /// Returns the latest GroupInfo and the head that it belongs to.
     fn get_group_info(&self, group_id: Bytes) -> Call<'_, GetGroupInfoResponse>;
     /// Returns whether [`get_ratchet_tree`](Transport::get_ratchet_tree) is implemented. If so, the client's

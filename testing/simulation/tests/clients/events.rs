@@ -11,7 +11,7 @@ use crate::{
     support::{Member, group_of, simulate},
 };
 
-fn app(member: &Member) -> App {
+pub(crate) fn app(member: &Member) -> App {
     let remote = Remote::new("http://127.0.0.1:1", member.id(), &Default::default()).unwrap();
     App::new(member.client.clone(), remote, Settings::default()).unwrap()
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
 mod branches;
+mod catching_up;
 mod conversation;
 mod deferred;
 mod events;

@@ -12,6 +12,7 @@ mod drive;
 mod follow;
 mod gaps;
 mod invite;
+mod log_ends;
 mod messages;
 mod new_devices;
 mod prepare;

@@ -56,6 +56,8 @@ pub(crate) struct Faults {
     pub(crate) old_gateway: bool,
     /// How long after its call the first event of `Listen` and `WatchWelcomes` arrives.
     pub(crate) stream_delay: Duration,
+    /// How long each log entry takes to arrive on `Listen`.
+    pub(crate) entry_pause: Duration,
     /// Given in the place of the newest GroupInfo.
     pub(crate) group_info: Option<pb::GetGroupInfoResponse>,
     /// Delivered once, before those of the inbox.
@@ -100,6 +102,8 @@ pub(crate) struct FaultyTransport {
     pub(crate) site: Mutex<usize>,
     /// How many branch entries were offered to gateways, or delivered by `Subscribe`.
     pub(crate) branch_entries: Arc<AtomicUsize>,
+    /// The number of `ReadEntries` calls.
+    pub(crate) reads: AtomicUsize,
     /// How many streams were opened for groups.
     pub(crate) listens: AtomicUsize,
     /// Adds events to the last of them.
@@ -122,6 +126,7 @@ impl FaultyTransport {
             history: Arc::clone(&service.history),
             site: Mutex::new(site),
             branch_entries: Arc::default(),
+            reads: AtomicUsize::new(0),
             listens: AtomicUsize::new(0),
             listening: Mutex::default(),
             rng: service.rng.fork(),
@@ -316,6 +321,12 @@ impl Transport for FaultyTransport {
         self.unless_far(is_far, self.gateway().get_head(request))
     }
 
+    fn get_log_ends(&self, mut request: pb::GetLogEndsRequest) -> Call<'_, pb::GetLogEndsResponse> {
+        // An invalid id gets the same answer as a group without a quorum.
+        request.group_ids.iter_mut().filter(|id| self.faults().far.logs.contains(id)).for_each(Bytes::clear);
+        self.new_call(self.gateway().get_log_ends(request))
+    }
+
     fn upload_key_packages(
         &self,
         request: pb::UploadKeyPackagesRequest,
@@ -358,6 +369,7 @@ impl Transport for FaultyTransport {
     }
 
     fn read_entries(&self, request: pb::ReadEntriesRequest) -> Call<'_, pb::ReadEntriesResponse> {
+        self.reads.fetch_add(1, Relaxed);
         let left = self.faults().mismatches.checked_sub(1);
         if let Some(left) = left {
             self.faults().mismatches = left;
@@ -415,9 +427,16 @@ impl Transport for FaultyTransport {
         } else if self.faults().far.hides_welcomes {
             return ready(Ok(stream::empty().boxed())).boxed();
         }
+        let pause = self.faults().entry_pause;
+        let slowly = move |response: pb::ListenResponse| async move {
+            if !pause.is_zero() && matches!(response.event, Some(listen_response::Event::Entry(_))) {
+                sleep(pause).await;
+            }
+            Ok(response)
+        };
         // It ends with the gateway's stream.
-        let with_added = |events: CallStream<pb::ListenResponse>| {
-            let events = events.map(Some).chain(stream::iter([None]));
+        let with_added = move |events: CallStream<pb::ListenResponse>| {
+            let events = events.and_then(slowly).map(Some).chain(stream::iter([None]));
             stream::select(events, added.map(|event| Some(Ok(event))))
                 .scan((), |(), event| ready(event))
                 .boxed()

@@ -46,6 +46,7 @@ impl Transport for Tap {
         offer_branch_entries(pb::OfferBranchEntriesRequest) -> pb::OfferBranchEntriesResponse;
         upload_branch_entries(pb::UploadBranchEntriesRequest) -> pb::UploadBranchEntriesResponse;
         get_head(pb::GetHeadRequest) -> Head;
+        get_log_ends(pb::GetLogEndsRequest) -> pb::GetLogEndsResponse;
         get_group_info(Bytes) -> pb::GetGroupInfoResponse;
         get_ratchet_tree(pb::GetRatchetTreeRequest) -> pb::GetRatchetTreeResponse;
         report_commit(pb::ReportCommitRequest) -> pb::ReportCommitResponse;
