@@ -6,6 +6,8 @@ import { createServer } from "node:http"
 import type { AddressInfo } from "node:net"
 import { join } from "node:path"
 import { after, before, type TestContext, test } from "node:test"
+import { isDeepStrictEqual } from "node:util"
+import { Host } from "../src/core/host.js"
 import { type Client, type ConnectOptions, connect, MAX_ATTACHMENT_BYTES, MemoryStore, type Snapshot, type TimelinePage, tsMls } from "../src/node.js"
 import { until } from "./people.js"
 import { newFolder, type Secured, startSecured } from "./programs.js"
@@ -76,6 +78,40 @@ test("snapshots follow every change, and what has not changed keeps its identity
   await left
   await group.forget()
   await shows(list, (all) => all.length === 1)
+})
+
+test("an extended snapshot keeps its first item, and loads only the items that change", async (t) => {
+  const [ann, bob] = [await newPerson(t), await newPerson(t)]
+  const [group] = await Promise.all([ann.create({ members: [bob.id] }), bob.once("joined")])
+  const [theirs, ids] = [bob.group(group.id) ?? assert.fail(), [] as string[]]
+  for (let n = 0; n < 45; n++) ids.push(await group.post(String(n), { replyTo: n === 30 ? ids[0] : undefined }))
+  await group.flush()
+  await theirs.sync()
+  const timeline = theirs.watchTimeline({ limit: 20 })
+  t.after(timeline.subscribe(() => {}))
+  await shows(timeline, ({ items }) => items.length === 20)
+  await timeline.loadOlder()
+
+  const requests = t.mock.method(Host.prototype, "request")
+  const [outside, inside] = [ids[0] as string, ids[20] as string]
+  for (const change of [
+    () => group.post("new"),
+    () => theirs.post("own", { thread: inside }),
+    () => theirs.send("plain"),
+    () => theirs.react(inside, "👍"),
+    () => theirs.unreact(inside, "👍"),
+    () => group.edit(outside, "edited"),
+    () => group.deleteMessage(outside),
+    () => group.deleteMessage(inside),
+  ]) {
+    await change()
+    await Promise.all([group.flush(), theirs.flush()])
+    await theirs.sync()
+    const expected = await theirs.timeline({ after: ids[4], limit: 999 })
+    await shows(timeline, (page) => isDeepStrictEqual(page, expected))
+  }
+  const limits = requests.mock.calls.flatMap(({ arguments: [sent] }) => ("action" in sent && sent.action.type === "timeline" ? [sent.action.limit] : []))
+  assert.deepEqual(new Set(limits), new Set([1, 999]))
 })
 
 test("a snapshot is loading until its first load, which calls the listeners even if it finds nothing", async (t) => {

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use mls_client::app::{
     Attachment, ConnectionState, Conversation, Device, EncryptedFile, EventKind, FoundItem, GroupKind,
-    GroupState, MemberKey, MessageInfo, QueuedChange, QueuedMessage, SearchPage, TimelineItem, TimelinePage,
+    GroupState, MemberKey, MessageInfo, QueuedChange, QueuedMessage, SearchPage, TimelineDiff, TimelineItem,
+    TimelinePage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -235,6 +236,13 @@ pub(crate) enum Action {
         with_quiet: bool,
         with_changes: bool,
     },
+    Diff {
+        since: String,
+        limit: u32,
+        thread: Option<String>,
+        with_quiet: bool,
+        with_changes: bool,
+    },
     Retry {
         id: String,
     },
@@ -329,6 +337,7 @@ pub(crate) enum Reply {
     Connection(ConnectionState),
     Conversations(Vec<Conversation>),
     Page(TimelinePage),
+    Diff(TimelineDiff),
     Item(Option<TimelineItem>),
     Hits(SearchPage),
     Found(Vec<FoundItem>),

@@ -139,6 +139,12 @@ async fn in_group(group: &Group, kept_messages: usize, action: Action) -> Result
             (query.with_quiet, query.with_changes) = (with_quiet, with_changes);
             Reply::Page(group.load(&query)?)
         }
+        Action::Diff { since, limit, thread, with_quiet, with_changes } => {
+            let mut query = TimelineQuery::default();
+            (query.limit, query.thread) = (limit as usize, thread);
+            (query.with_quiet, query.with_changes) = (with_quiet, with_changes);
+            Reply::Diff(group.diff(&query, &since)?)
+        }
         Action::Retry { id } => group.retry(&id).await.map(done)?,
         Action::Discard { id } => group.discard(&id).map(done)?,
         Action::Item { id } => Reply::Item(group.item(&id)?),

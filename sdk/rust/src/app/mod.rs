@@ -28,6 +28,7 @@ mod backend;
 #[cfg(not(target_family = "wasm"))]
 mod connect;
 mod conversations;
+mod diff;
 mod error;
 mod events;
 mod foreground;
@@ -69,6 +70,8 @@ use futures::{StreamExt, stream};
 use group_log::{ClientId, GroupId, dimls::DgroupId, roles::Rights};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+#[doc(hidden)]
+pub use self::diff::{ItemDiff, TimelineDiff};
 pub use self::{
     attachments::{EncryptedFile, decrypt_attachment, encrypt_attachment, store_address},
     error::Error,

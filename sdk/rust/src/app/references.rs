@@ -44,6 +44,7 @@ fn the_types_of_the_typescript_package_are_up_to_date() {
     all.visit::<protocol::Step>();
     all.visit::<Conversation>();
     all.visit::<TimelinePage>();
+    all.visit::<TimelineDiff>();
     all.visit::<SearchPage>();
     all.visit::<EncryptedFile>();
     all.visit::<MemberKey>();

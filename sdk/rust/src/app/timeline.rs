@@ -154,7 +154,7 @@ impl<'a> Timeline<'a> {
         })
     }
 
-    fn item(&self, message: &Message) -> Result<TimelineItem, StoreError> {
+    pub(super) fn item(&self, message: &Message) -> Result<TimelineItem, StoreError> {
         let item = self.preview(message)?;
         Ok(if item.is_deleted { item } else { TimelineItem { reactions: self.reactions(message)?, ..item } })
     }
@@ -267,7 +267,10 @@ impl Group {
     /// Like [`timeline`](Group::timeline), for a page anywhere, and with a choice of items. Fails with `UNKNOWN_MESSAGE` if this device does
     /// not have the anchor.
     pub fn load(&self, query: &TimelineQuery) -> Result<TimelinePage, Error> {
-        self.read(|timeline| timeline.load(query))
+        self.read(|timeline| {
+            timeline.note_outbox()?;
+            timeline.load(query)
+        })
     }
 
     /// The item with this id, unless it has expired or is not on this device.

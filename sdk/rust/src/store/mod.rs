@@ -25,6 +25,7 @@ pub(crate) mod groups;
 pub(crate) mod history;
 mod identity;
 pub(crate) mod intents;
+pub(crate) mod journal;
 pub(crate) mod known_keys;
 pub(crate) mod late;
 #[cfg(unix)]

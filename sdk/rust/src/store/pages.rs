@@ -81,7 +81,7 @@ pub(crate) struct Reader<'a> {
     /// This device's queued and failed messages.
     pub(crate) unsent: Vec<Message>,
     /// By the service's clock.
-    now_ms: u64,
+    pub(crate) now_ms: u64,
 }
 
 impl<'a> Reader<'a> {

@@ -35,7 +35,10 @@ export class CoreGroup implements Group {
   constructor(groups: Groups, id: string) {
     this.#groups = groups
     this.id = id
-    this.#timelines = new WatchedTimelines((query) => this.#do(query), groups.report)
+    this.#timelines = new WatchedTimelines(
+      { page: (query) => this.#do(query), diff: (query, since) => this.#do({ ...query, type: "diff", since }) },
+      groups.report,
+    )
     const nothing = { epoch: 0, seq: 0, next: undefined, members: [], authenticator: new Uint8Array(), keyChanges: [], isProvisional: false }
     this.view = {
       id,
@@ -112,7 +115,7 @@ export class CoreGroup implements Group {
     return this.view.isInvitation
   }
 
-  /** Loads the snapshots again that have subscribers. */
+  /** Updates the snapshots that have subscribers. */
   refresh(): void {
     this.#timelines.refresh()
   }

@@ -2,7 +2,7 @@
 import type { TimelineSnapshot } from "../group.js"
 import { Loaded, reuse } from "../snapshot.js"
 import type { TimelineQuery } from "./queries.js"
-import { type End, Range, type Read, type Report } from "./range.js"
+import { type End, Range, type Report, type Source } from "./range.js"
 import type { Conversation, TimelinePage } from "./types.js"
 
 /** Every jump creates a snapshot. One that is dropped from the cache still works. */
@@ -46,14 +46,14 @@ export class WatchedTimelines {
   readonly #subscribed = new Set<WatchedTimeline>()
 
   constructor(
-    private readonly read: Read,
+    private readonly source: Source,
     private readonly report: Report,
   ) {}
 
   get(query: TimelineQuery): TimelineSnapshot {
     const key = JSON.stringify(query)
     const onSubscribed = (hasSubscribers: boolean) => this.#subscribed[hasSubscribers ? "add" : "delete"](timeline)
-    const timeline: WatchedTimeline = this.#known.get(key) ?? new WatchedTimeline(new Range(query, this.read, this.report), this.report, onSubscribed)
+    const timeline: WatchedTimeline = this.#known.get(key) ?? new WatchedTimeline(new Range(query, this.source, this.report), this.report, onSubscribed)
     this.#known.delete(key)
     this.#known.set(key, timeline)
     if (this.#known.size > this.#subscribed.size + MAX_IDLE_SNAPSHOTS) {

@@ -89,7 +89,8 @@ impl GroupDriver<'_> {
 
     /// Undecided branch entries count as a difference, because the gateway may lack them.
     fn is_at(&self, end: &CanonicalCursor) -> bool {
-        self.member_record().is_some_and(|record| record.seq == end.seq && record.chain[..] == end.chain_hash)
+        self.member_record()
+            .is_some_and(|record| record.seq == end.seq && record.chain().0[..] == end.chain_hash)
             && self
                 .with_store(|store| branch_entries::newest_undecided(store.db(), self.group, 1))
                 .is_ok_and(|undecided| undecided.is_empty())

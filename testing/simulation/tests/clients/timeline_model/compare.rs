@@ -135,8 +135,11 @@ impl History<'_> {
     pub(super) fn compare(&mut self, at: usize, conversation: &str) -> (Reference, Vec<TimelineItem>) {
         let reference = self.devices[at].reference(&self.ledger, conversation);
         self.devices[at].seen.forget_undone(&reference);
+        let group = self.pick(self.devices[at].parts(&self.ledger, conversation)).unwrap();
+        let shown = whole(&group);
+        *self.compared.entry("diffs").or_default() +=
+            u64::from(self.devices[at].seen.views.check(&group, &shown));
         let device = &self.devices[at];
-        let shown = whole(&self.pick(device.parts(&self.ledger, conversation)).unwrap());
         let read = shown
             .iter()
             .filter(|item| !item.is_unread && !item.is_deleted && !device.seen.read.contains(&item.id));

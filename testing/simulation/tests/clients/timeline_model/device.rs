@@ -13,6 +13,7 @@ use simulation::{wire::Party, world::gateway_party};
 use tokio::sync::broadcast::{Receiver, error::TryRecvError};
 
 use super::{
+    diffs::Views,
     holdings::Holdings,
     ledger::Ledger,
     now_ms,
@@ -48,6 +49,7 @@ pub(super) struct Seen {
     pub(super) has_marked_in: BTreeSet<AnyGroupId>,
     pub(super) notified: BTreeSet<Id>,
     undone: BTreeSet<Id>,
+    pub(super) views: Views,
 }
 
 impl Seen {

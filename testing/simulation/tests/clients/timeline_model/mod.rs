@@ -5,6 +5,7 @@
 mod actions;
 mod compare;
 mod device;
+mod diffs;
 mod dishonest;
 mod episodes;
 mod format;
@@ -46,6 +47,7 @@ fn every_device_shows_the_timeline_of_the_reference() {
             history.heal().await;
         }
         println!("compared: {:?}", history.compared);
+        assert!(history.compared["diffs"] > 0);
     });
     printed.lines().filter(|line| line.starts_with("compared: ")).for_each(|line| println!("{line}"));
 }
