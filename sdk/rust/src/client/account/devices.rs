@@ -3,17 +3,21 @@
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use concordat_proto::gateway::v1::{DeleteAccountRequest, GetAccountRequest, GetAccountResponse};
-use group_log::ClientId;
+use futures::{StreamExt, stream};
+use group_log::{ClientId, GroupId};
 
 use super::Account;
 use crate::{
-    client::{Client, Scope},
+    client::{Client, Retries, Scope},
     error::Error,
     groups::dimls::Records,
     intents::{Action, Goal},
     model::StoreError,
     store::{account, groups, intents},
 };
+
+/// The number of groups that a revoked device is removed from concurrently.
+const REMOVALS_AT_ONCE: usize = 8;
 
 /// One of this user's devices.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +38,8 @@ impl Client {
 
     /// Revokes another of this user's devices at every gateway, and removes it from the groups that it shares
     /// with this client. In its other groups, removal is left to the members, so call
-    /// [`join_own_groups`](Client::join_own_groups) first.
+    /// [`join_own_groups`](Client::join_own_groups) first. A group that has no quorum removes it before this
+    /// client's next message.
     pub async fn revoke_device(&self, device: &ClientId) -> Result<(), Error> {
         self.account().revoke_device(device).await
     }
@@ -72,16 +77,30 @@ impl Account<'_> {
             ));
         }
         self.call(Action::Revoke(device.into())).await?;
-        // A failure in one group must not leave the device in the others.
-        let mut removed = Ok(());
         let mut groups = self.client.group_ids()?;
-        groups
-            .sort_by_cached_key(|group| !self.driver(group).record().is_ok_and(|record| record.may_branch()));
-        for group in groups.iter().filter(|group| self.driver(group).follows()) {
-            match self.driver(group).drive(Goal::NoRevoked).await {
-                // The group cannot commit at this site. It removes the device before its next message.
-                Err(Error::Call(error)) if error.is_cut_off() => {}
-                driven => removed = removed.and(driven),
+        groups.retain(|group| self.driver(group).follows());
+        groups.sort_by_cached_key(|group| !self.may_branch(group));
+        // A group that fails or is slow must not leave the device in the others.
+        let removals: Vec<_> = groups.iter().map(|group| self.remove_revoked_from(group)).collect();
+        let removed: Vec<_> = stream::iter(removals).buffer_unordered(REMOVALS_AT_ONCE).collect().await;
+        removed.into_iter().collect()
+    }
+
+    fn may_branch(&self, group: &GroupId) -> bool {
+        self.driver(group).record().is_ok_and(|record| record.may_branch())
+    }
+
+    /// Succeeds if the group cannot commit now, because it removes the device before its next message.
+    async fn remove_revoked_from(&self, group: &GroupId) -> Result<(), Error> {
+        let mut removed = Ok(());
+        for retries in [Retries::Never, self.retries] {
+            removed = Box::pin(self.client.context(retries).driver(group).drive(Goal::NoRevoked)).await;
+            match &removed {
+                // A DeMLS group that has just lost its quorum commits on a branch within seconds.
+                Err(Error::Call(error)) if error.lacks_quorum() && self.may_branch(group) => removed = Ok(()),
+                Err(Error::Call(error)) if error.is_cut_off() || error.lacks_quorum() => return Ok(()),
+                Err(error) if error.is_temporary() => {}
+                _ => break,
             }
         }
         removed

@@ -80,6 +80,7 @@ impl Account<'_> {
     pub(crate) async fn drive(&self, until: Option<u64>) -> Result<(), Error> {
         let (once, mut budget) = (self.client.context(Retries::Never).account(), Budget::new(**self));
         // At a disconnected site, an intent that needs the cluster must not delay a block or a revocation.
+        // Nor must an answer whose group is in an unavailable cell.
         let mut skipped: Vec<(StoredIntent, CallError)> = Vec::new();
         loop {
             let next = || {
@@ -98,8 +99,11 @@ impl Account<'_> {
             // A caller whose intent is done does not wait for the lock.
             let guard = if next()?.is_some() { Some(self.state.lock.lock().await) } else { None };
             let Some(intent) = next()?.filter(|_| guard.is_some()) else {
-                let own = skipped.into_iter().find(|(of, _)| until.is_none_or(|until| of.id == until));
-                return own.map_or(Ok(()), |(_, error)| Err(error.into()));
+                drop(guard);
+                let own = skipped.drain(..).find(|(of, _)| until.is_none_or(|until| of.id == until));
+                let Some((_, error)) = own else { return Ok(()) };
+                budget.pause_after_failure(error).await?;
+                continue;
             };
             // Signing out would delete the user's skipped changes.
             if intent.action == Action::Revoke(self.client_id().into())
@@ -116,8 +120,9 @@ impl Account<'_> {
                     continue;
                 }
             };
+            let needs_a_cell = matches!(intent.action, Action::Accept { .. });
             let outcome = match performed {
-                Err(Error::Call(error)) if error.is_cut_off() => {
+                Err(Error::Call(error)) if error.is_cut_off() || (needs_a_cell && error.lacks_quorum()) => {
                     skipped.push((intent, error));
                     continue;
                 }

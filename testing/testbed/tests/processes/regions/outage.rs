@@ -48,6 +48,22 @@ async fn a_new_device_joins_the_groups_of_the_reachable_cells_and_the_others_lat
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_cell_that_is_down_fails_neither_a_revocation_nor_a_sign_out() {
+    let world = World::start(Setup::default()).await;
+    let (phone, of_phone) = world.running("ann;device=phone", "main").await;
+    let laptop = world.client("ann;device=laptop", "main").await;
+    let (cid, _cid) = world.running("cid", "eu").await;
+    let in_eu = Room::found(GroupKind::Mls, &cid, &[&phone]).await.unwrap();
+    of_phone.stop().await;
+
+    world.eu.nodes[0].service().kill().await.unwrap();
+    // The answer needs the group's cell, and is first in the account's queue.
+    phone.confirm_group(&in_eu.id).unwrap();
+    phone.revoke_device(laptop.id()).await.unwrap();
+    phone.sign_out().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_operator_revokes_a_device_in_a_region_that_is_cut_off() {
     const PHONE: &str = "gus;device=phone";
     let world = World::start(Setup { more_eu_gateways: 1, ..Setup::default() }).await;
