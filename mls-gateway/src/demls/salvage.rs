@@ -1,4 +1,4 @@
-//! Delivers what this gateway had accepted on branches when the cell of their groups was restored.
+//! Delivers what this gateway had accepted on branches when the cell or cluster of their groups was restored.
 //!
 //! The copy of such a group is deleted, because it may be ahead of the restored log. Its queue is salvaged, and is queued again once that
 //! log has been copied. Only entries that build on a commit which the restore has lost cannot be delivered.
@@ -69,6 +69,9 @@ impl Group {
 
     /// Can be repeated after a failure or a crash, because known entries are skipped.
     async fn queue_salvaged(self: &Arc<Self>) -> Result<(), GroupError> {
+        if !self.rows.is_salvaged()? {
+            return Ok(());
+        }
         let (mut total, mut lost, mut page, mut bytes) = (0_u64, 0, Vec::new(), 0);
         for entry in self.rows.salvaged() {
             let entry = entry?;
@@ -78,9 +81,6 @@ impl Group {
                 lost += self.queue_page_again(std::mem::take(&mut page)).await?;
                 bytes = 0;
             }
-        }
-        if total == 0 {
-            return Ok(());
         }
         lost += self.queue_page_again(page).await?;
         if lost > 0 {

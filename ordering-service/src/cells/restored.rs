@@ -100,11 +100,15 @@ async fn prepare_shards(node: &Arc<Node>) -> Result<(), ApiError> {
         linearize(node, shard).await?;
         forget(node, shard, Vec::new()).await?;
     }
-    // Gateways set their copies aside, so they would never end the registrations in the backup.
+    // Gateways set their copies aside, so they would never end the registrations in the backup. A site takes its registrations over when it
+    // returns, and until then members must keep the keys for its backlog.
     for gateway in branches::list(node).await?.gateways {
         let id = gateway_id("gateway_id", &gateway.gateway_id).map_err(|error| Refused::from(&error))?;
         for shard in node.shards()?.data() {
-            eviction::evict(node, shard, id).await?;
+            let reader = shard.reader().clone();
+            if blocking(move || Ok(reader.lease(&id)?)).await?.is_none() {
+                eviction::evict(node, shard, id).await?;
+            }
         }
     }
     Ok(())

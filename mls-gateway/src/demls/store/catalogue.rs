@@ -47,7 +47,7 @@ impl Store {
             }
             outdated
                 .iter()
-                .try_for_each(|rows| rows.salvage_queue(catalogue.version).and_then(|()| rows.erase()))?;
+                .try_for_each(|rows| rows.salvage(catalogue.version).and_then(|()| rows.erase()))?;
             tracing::warn!(groups = outdated.len(), former_data = %kept.display(), "set the DeMLS groups of a restored cell aside");
         }
         self.put_catalogue(catalogue.version, &catalogue)?;

@@ -16,7 +16,10 @@ mod view;
 
 use std::{
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 pub(super) use self::stamps::stamp_of;
@@ -113,28 +116,28 @@ impl Store {
     }
 
     /// Opens the storage for a gateway that is told its cluster. Data of another cluster are moved to the folder `former-GATEWAY_ID` in
-    /// `directory`, and the gateway starts empty under a new id: its copies may be ahead of a restored log, and its promises were made to
+    /// `directory`, and the gateway starts without copies under a new id: they may be ahead of a restored log, and its promises were made to
     /// the other cluster. Blocks.
     pub fn open_for(
         directory: &Path,
         cluster_id: Option<&str>,
         rng: &Randomness,
     ) -> Result<Self, StoreError> {
-        let mut store = Self::open(directory, rng)?;
+        let store = Self::open(directory, rng)?;
         match (store.cluster(), cluster_id) {
             (Some(former), Some(cluster_id)) if former != cluster_id => {
                 let kept = store.set_aside(directory)?;
-                store.start_over(GatewayId(rng.bytes()), cluster_id)?;
+                Arc::new(store).start_over(GatewayId(rng.bytes()), cluster_id)?;
                 tracing::warn!(
                     from = former,
                     to = cluster_id,
                     former_data = %kept.display(),
-                    "this gateway has moved to another cluster under a new id; evict its former id from that cluster"
+                    "this gateway has moved to another cluster under a new id; evict its former id from that cluster once the backlog is delivered"
                 );
+                Self::open(directory, rng)
             }
-            _ => {}
+            _ => Ok(store),
         }
-        Ok(store)
     }
 
     /// Makes a durable copy of the database, out of hard links, that is a data directory of its own.
@@ -156,10 +159,27 @@ impl Store {
         synced.map_err(|error| StoreError::Database(format!("{}: {error}", kept.display())))
     }
 
-    /// Deletes every group and takes another identity, atomically. Account changes that wait to be reported stay.
-    fn start_over(&mut self, id: GatewayId, cluster_id: &str) -> Result<(), StoreError> {
-        let mut batch = WriteBatch::default();
-        for kind in OF_A_GROUP.into_iter().chain([SALVAGED, erasure::RESTRICTION, directory::DIRECTORY]) {
+    /// Deletes every copy of a log and stores another identity, atomically, and closes the storage. What waits to be reported stays: queues,
+    /// groups that the cluster has not confirmed, and account changes.
+    fn start_over(self: Arc<Self>, id: GatewayId, cluster_id: &str) -> Result<(), StoreError> {
+        let (mut batch, mut unconfirmed) = (WriteBatch::default(), Vec::new());
+        for group in self.groups()? {
+            let rows = GroupRows::new(Arc::clone(&self), group.clone());
+            match rows.provisional()? {
+                None => rows.salvage(u64::MAX)?,
+                Some(Provisional::Waiting) => unconfirmed.push(group),
+                Some(Provisional::Refused(_)) => {}
+            }
+        }
+        for kind in OF_A_GROUP {
+            // The groups are in the order of their keys.
+            let mut from = vec![kind];
+            for kept in unconfirmed.iter().map(|group| prefix(kind, group)) {
+                batch.delete_range(&std::mem::replace(&mut from, end_of(&kept)), &kept);
+            }
+            batch.delete_range(from, vec![kind + 1]);
+        }
+        for kind in [erasure::RESTRICTION, directory::DIRECTORY] {
             batch.delete_range([kind], [kind + 1]);
         }
         self.keep_pending_changes(&mut batch)?;
@@ -167,9 +187,7 @@ impl Store {
         batch.delete(catalogue::CATALOGUE);
         batch.put(MARKER, encode_marker(id, Some(cluster_id)));
         self.write(batch)?;
-        self.sync()?;
-        (self.id, *self.cluster.get_mut()) = (id, Some(cluster_id.to_owned()));
-        Ok(())
+        self.sync()
     }
 
     /// Who this gateway is. A wiped disk is another gateway.

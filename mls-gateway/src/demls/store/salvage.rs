@@ -1,4 +1,4 @@
-//! The queues of groups whose cell was restored. They wait here until the restored log has been copied.
+//! The queues of groups whose cell or cluster was restored. They wait here until the restored log has been copied.
 
 use group_log::{GroupId, fork::BranchEntry};
 use rocksdb::WriteBatch;
@@ -9,6 +9,16 @@ use super::{
 };
 
 impl GroupRows {
+    /// Keeps what has to outlast the copy of a restored group. Blocks.
+    pub(super) fn salvage(&self, restore: u64) -> Result<(), StoreError> {
+        // A restored cell still waits for a site, and the site can accept messages only for groups that it has registered for.
+        let is_site = self.store.contact()?.is_some();
+        if is_site && self.promise()?.is_some_and(|promise| promise.position > 0) {
+            self.salvage_registration()?;
+        }
+        self.salvage_queue(restore)
+    }
+
     /// Copies the queue to rows that outlast [`erase`](Self::erase). `restore` is the catalogue's version: it orders the entries of
     /// successive restores, and makes a repetition after a crash overwrite its own rows. Blocks.
     pub(super) fn salvage_queue(&self, restore: u64) -> Result<(), StoreError> {
@@ -19,10 +29,22 @@ impl GroupRows {
         })
     }
 
+    /// Has the group opened again even if its queue is empty. The mark is a salvaged row without a value.
+    fn salvage_registration(&self) -> Result<(), StoreError> {
+        self.store.put(&numbered(SALVAGED, &self.group, 0), &[])
+    }
+
+    pub(crate) fn is_salvaged(&self) -> Result<bool, StoreError> {
+        let salvaged = prefix(SALVAGED, &self.group);
+        Ok(self.store.scan(&salvaged, &salvaged).next().transpose()?.is_some())
+    }
+
     /// The salvaged entries, oldest first.
     pub(crate) fn salvaged(&self) -> impl Iterator<Item = Result<BranchEntry, StoreError>> + '_ {
         let salvaged = prefix(SALVAGED, &self.group);
-        self.store.scan(&salvaged, &salvaged).map(|row| Ok(Queued::decode(0, row?.1.into())?.entry))
+        let rows = self.store.scan(&salvaged, &salvaged);
+        rows.filter(|row| !matches!(row, Ok((_, value)) if value.is_empty()))
+            .map(|row| Ok(Queued::decode(0, row?.1.into())?.entry))
     }
 
     /// Their bytes leave the files with the next [`Store::scrub`].

@@ -59,6 +59,38 @@ fn a_gateway_that_is_moved_to_another_cluster_starts_empty_and_keeps_its_former_
 }
 
 #[test]
+fn a_site_that_moves_to_a_restored_cluster_keeps_its_backlog_and_its_unconfirmed_groups() {
+    let dir = TempDir::new().unwrap();
+    let store = Arc::new(open(&dir).unwrap());
+    store.bind("old").unwrap();
+    store.set_contact(Contact { at_ms: 1, max_away_hours: 1 }).unwrap();
+    let entry = group_log::fork::BranchEntry {
+        parent: group_log::StateId([1; 32]),
+        author: group_log::ClientId::new(&b"ann"[..]).unwrap(),
+        content: group_log::Content::Application { message: "at sea".into() },
+        facts: Default::default(),
+    };
+    // Groups 2 and 4 are unconfirmed, and only group 5 has no backlog.
+    for n in 1..=5 {
+        let rows = GroupRows::new(Arc::clone(&store), group(n));
+        rows.set_promise(&Promise { position: 1, ..Promise::default() }).unwrap();
+        rows.set_provisional((n % 2 == 0).then_some(&Provisional::Waiting)).unwrap();
+        if n < 5 {
+            rows.enqueue(&Queued { arrival: 0, id: entry.id(), at_ms: 0, entry: entry.clone() }, None)
+                .unwrap();
+        }
+    }
+    drop(store);
+
+    let store = Arc::new(Store::open_for(dir.path(), Some("new"), &Randomness::from_os()).unwrap());
+    assert_eq!(store.groups().unwrap(), [2, 4].map(group));
+    assert_eq!(store.salvaged_groups().unwrap(), [1, 3, 5].map(group));
+    let rows = [1, 2, 3, 4, 5].map(|n| GroupRows::new(Arc::clone(&store), group(n)));
+    let counts = rows.map(|rows| (rows.queue(0).count(), rows.salvaged().count()));
+    assert_eq!(counts, [(0, 1), (1, 0), (0, 1), (1, 0), (0, 0)]);
+}
+
+#[test]
 fn a_failed_write_is_remembered_until_a_probe_succeeds() {
     let dir = TempDir::new().unwrap();
     let store = open(&dir).unwrap();

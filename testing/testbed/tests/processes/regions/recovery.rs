@@ -159,12 +159,18 @@ async fn a_site_delivers_its_backlog_to_a_restored_cell_without_the_authors() {
     let cluster_id = main.admin().status().await.unwrap().cluster_id;
     restore(&world, &spare.nodes[0], &["--from", &backup, "--cluster-id", &cluster_id]).await.unwrap();
     cluster.join(&spare.nodes).unwrap();
-    cluster.heal();
-    for site in ["eu", SHIP] {
+    let restart = async |site| {
         until("the gateway to ask for a restart", async || needs_restart(&world, site).await).await;
         world.gateway(site).service().stop(STOP_DEADLINE).await.unwrap();
         world.gateway(site).service().start().unwrap();
-    }
+    };
+    restart("eu").await;
+    // Without the site's lease, this commit would let members delete the keys for its backlog.
+    cid.update(&room.id).await.unwrap();
+    let gateways = world.admin(&main, &["gateways"]).await;
+    assert!(gateways.contains(" NO "), "the cell does not wait for the site: {gateways}");
+    cluster.heal();
+    restart(SHIP).await;
     until("the backlog to be read ashore", async || cid.page(&room.id, None, 10).unwrap().len() == 4).await;
 }
 
