@@ -9,7 +9,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use concordat_proto::ordering::v1::{Catalogue, CellShard, QuorumState, ShardQuorum, StagePieceRequest};
+use concordat_proto::{
+    catalogue::MAIN_CELL,
+    ordering::v1::{Catalogue, QuorumState, ShardQuorum, StagePieceRequest},
+};
 use parking_lot::Mutex;
 use service_kit::{backoff::Backoff, rng::Randomness};
 use sha2::{Digest, Sha256};
@@ -146,7 +149,7 @@ pub(super) async fn keep_cells_connected(
     let mut tasks = BTreeMap::new();
     loop {
         let catalogue = catalogues.borrow_and_update().clone().unwrap_or_default();
-        for CellShard { cell, .. } in catalogue.live_shards() {
+        for cell in catalogue.cells.iter().map(|cell| &cell.name) {
             let connect = || tokio::spawn(keep_cell_connected(pool.clone(), cell.clone(), rng.fork()));
             tasks.entry(cell.clone()).or_insert_with(|| AbortOnDropHandle::new(connect()));
         }
@@ -156,17 +159,28 @@ pub(super) async fn keep_cells_connected(
     }
 }
 
+/// The shards for which a site connects to a cell. Even without groups, `main/1` has the revocations that other cells' copies may lack.
+fn needed_shards(catalogue: &Catalogue, cell: &str) -> Vec<u32> {
+    let shards = Vec::from_iter(catalogue.shards_of(cell));
+    if shards.is_empty() && cell == MAIN_CELL { vec![DIRECTORY_SHARD] } else { shards }
+}
+
 async fn keep_cell_connected(weak: Weak<Pool>, cell: String, rng: Randomness) {
     let (mut backoff, mut attempts) = (Backoff::new(RECONNECT_PAUSE, SITE_RECONNECT_PAUSE_MAX), 0);
     loop {
         let Some(pool) = weak.upgrade() else { return };
         let cells = &pool.board().cells;
         let (catalogue, has_home) = (cells.catalogue().unwrap_or_default(), pool.home().is_some());
-        let missing = catalogue.shards_of(&cell).find(|shard| pool.for_shard(*shard).is_empty());
+        let missing = needed_shards(&catalogue, &cell).into_iter().find(|shard| match *shard {
+            DIRECTORY_SHARD => !pool.board().has_quorum(DIRECTORY_SHARD, Instant::now()),
+            shard => pool.for_shard(shard).is_empty(),
+        });
         let missing = missing.filter(|_| !cells.needs_restart(&cell));
         let mut nodes: Vec<_> = catalogue.members.iter().filter(|node| node.cell == cell).collect();
         // `keep_connected` is dialling these.
         nodes.retain(|node| has_home || !pool.configured.contains(&node.address));
+        let home = pool.home().filter(|_| missing == Some(DIRECTORY_SHARD)).map(|home| home.address.clone());
+        nodes.retain(|node| home.as_ref() != Some(&node.address));
         drop(pool);
         let Some((shard, next)) = missing.zip(nodes.get(attempts % nodes.len().max(1))) else {
             backoff.reset();
@@ -285,5 +299,20 @@ impl Connection {
             ended = listening => ended,
             () = watch.check_in() => Ended::Broken,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use concordat_proto::ordering::v1::CellShard;
+
+    use super::*;
+
+    #[test]
+    fn a_site_needs_the_cell_of_the_directory_even_after_its_groups_have_moved() {
+        let shard = CellShard { shard: 1, cell: "eu/1".into(), ..CellShard::default() };
+        let catalogue = Catalogue { shards: vec![shard], ..Catalogue::default() };
+        let needed = [MAIN_CELL, "eu/1", "jp/1"].map(|cell| needed_shards(&catalogue, cell));
+        assert_eq!(needed, [vec![DIRECTORY_SHARD], vec![1], vec![]]);
     }
 }
