@@ -6,6 +6,7 @@
 //! | `manifest.toml` | what belongs to the backup; written last |
 
 pub(crate) mod age;
+mod lineage;
 mod manifest;
 mod partial;
 mod recover;

@@ -8,15 +8,15 @@ use std::{
 };
 
 use bytes::Bytes;
+use concordat_proto::ordering::v1::CellState;
 use service_kit::{
     clock::{SystemClock, WallClock},
     rng::Randomness,
 };
 
-use super::{BackupError, Manifest, ShardFile};
+use super::{BackupError, Manifest, ShardFile, lineage};
 use crate::{
     cells::{CellName, restored::index_after_loss, rules::moved_in_since},
-    cluster::bootstrap::new_cluster_id,
     limits::RESTORE_CHUNK_BYTES,
     storage::{
         DiskIdentity, Storage, StorageError, StorageOptions, Summary,
@@ -134,8 +134,8 @@ impl<'a> Plan<'a> {
                 ));
             }
             shards.push((DIRECTORY, directory));
-            uncompared_cells
-                .extend(catalogue.cells.iter().filter_map(|cell| cell.name.parse::<CellName>().ok()));
+            let cells = catalogue.cells.iter().filter(|cell| cell.state() != CellState::Retired);
+            uncompared_cells.extend(cells.filter_map(|cell| cell.name.parse::<CellName>().ok()));
             uncompared_cells.retain(|cell| !cell.is_main() && all.iter().all(|(_, of)| of.cell() != *cell));
         }
         let cell = has_catalogue.then_some(cell);
@@ -153,7 +153,7 @@ impl<'a> Plan<'a> {
         let (cell, found) = (self.cell.clone().unwrap_or_default(), cluster.cluster_id);
         // A restore of main/1 draws a cluster id, so a second attempt finds one that no backup has.
         let is_own_cluster =
-            self.cluster_id.is_none_or(|target| target == found) || self.origin.cluster_id == found;
+            self.cluster_id == Some(&found) || lineage::are_related(&self.origin.cluster_id, &found);
         if disk.stage != Stage::Member || (disk.name == cell && is_own_cluster) {
             return Ok(());
         }
@@ -261,7 +261,9 @@ async fn fill(
     info: NodeInfo,
     randomness: &Randomness,
 ) -> Result<String, BackupError> {
-    let cluster_id = plan.cluster_id.map_or_else(|| new_cluster_id(randomness), str::to_owned);
+    let cluster_id = plan
+        .cluster_id
+        .map_or_else(|| lineage::successor_of(&plan.origin.cluster_id, randomness), str::to_owned);
     let storage = Storage::open(directory, StorageOptions::new(node_id, randomness.bytes()))?;
     storage.set_cluster(&cluster_id, plan.data_shards)?;
     if let Some(name) = plan.cell.clone() {

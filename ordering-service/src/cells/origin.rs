@@ -54,6 +54,9 @@ pub(crate) fn check(
     // The node would erase such a shard. That is safe only if the restored directory knew all that the backup's copy knows.
     let has_foreign_shard =
         catalogue.shards.iter().any(|of| of.cell != cell && !of.is_lost() && backup.tags.contains(&of.tag));
+    // The node would form such a shard empty, although it may have moved away.
+    let lacks_shard = catalogue.shards.iter().any(|of| of.cell == cell && !backup.tags.contains(&of.tag));
+    let retired = catalogue.cell(cell).map_or(0, |cell| cell.retired_generation);
     match former {
         _ if !has_shards && is_related => {
             Err(format!("the backup has shards that this cluster's directory does not list: {redo_main}"))
@@ -61,6 +64,9 @@ pub(crate) fn check(
         _ if !has_shards => Err(format!(
             "the backup belongs to cluster {from}, whose shards are not those of this cluster, {cluster_id}: restore a backup of this \
              cluster"
+        )),
+        _ if is_related && backup.catalogue_version < retired => Err(format!(
+            "the backup is from before cell {cell} was retired: restore a newer one, or start the node with an empty data directory"
         )),
         _ if backup.ignores_directory => Ok(()),
         None if !is_related => Err(format!(
@@ -77,6 +83,10 @@ pub(crate) fn check(
              node again with --ignore-directory, which erases that shard from it"
             ))
         }
+        Some(former) if lacks_shard && backup.catalogue_version > former.catalogue_version => Err(format!(
+            "the directory lists a shard in cell {cell} that the backup lacks, and may have missed its move: {redo_main}, restore a backup \
+             that has the shard, or accept the loss of its groups with --ignore-directory"
+        )),
         _ => Ok(()),
     }
 }
@@ -132,6 +142,21 @@ mod tests {
         assert_eq!(check("jp/1", backup("first", 0, 1)), Ok(()));
         assert_eq!(check("jp/1", newer("own")), Ok(()));
         assert_eq!(check(MAIN_CELL, newer("first")), Ok(()));
+    }
+
+    #[test]
+    fn no_shard_is_formed_empty_after_a_missed_move_or_from_a_retired_cells_backup() {
+        let mut catalogue = initial(1, &|| [1; 8]);
+        record(&mut catalogue, &backup("first", 0, 1));
+        let emptied = Origin { catalogue_version: 8, tags: Vec::new(), ..backup("first", 0, 1) };
+        let check =
+            |catalogue: &Catalogue, origin: Origin| check(catalogue, "own", MAIN_CELL, &origin.into());
+        assert!(check(&catalogue, emptied.clone()).unwrap_err().contains("missed its move"));
+        assert_eq!(check(&catalogue, Origin { ignores_directory: true, ..emptied }), Ok(()));
+        for (retired, is_accepted) in [(7, true), (8, false)] {
+            catalogue.cells[0].retired_generation = retired;
+            assert_eq!(check(&catalogue, backup("own", 0, 1)).is_ok(), is_accepted);
+        }
     }
 
     #[test]

@@ -102,7 +102,7 @@ pub(super) async fn restore_to(
     if !restored.uncompared_cells.is_empty() {
         let cells: Vec<&str> = restored.uncompared_cells.iter().map(CellName::as_str).collect();
         eprintln!(
-            "warning: {} may have a newer copy of the directory, with revocations and blocks that this node lacks. If a disk or a backup \
+            "warning: {} may have a newer copy of the directory, with revocations, blocks and moves that this node lacks. If a disk or a backup \
              survives there, restore again with --yes and --directory-from before you start this node",
             cells.join(", ")
         );

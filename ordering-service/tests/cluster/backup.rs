@@ -139,6 +139,23 @@ async fn a_damaged_backup_is_refused_before_anything_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_can_be_repeated_but_replaces_no_data_of_an_unrelated_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let [production, staging, data_dir] =
+        ["production", "staging", "data"].map(|name| folder.path().join(name));
+    for backup in [&production, &staging] {
+        let cluster = Cluster::start(1).await;
+        back_up(&cluster, 1, backup).await.unwrap();
+        cluster.stop().await;
+    }
+    let randomness = Randomness::from_os();
+    let replace = async |backup| restore(backup, &data_dir, true, 1, NodeInfo::default(), &randomness).await;
+    let (first, second) = (replace(&production).await.unwrap(), replace(&production).await.unwrap());
+    assert_ne!(first.cluster_id, second.cluster_id);
+    assert!(replace(&staging).await.unwrap_err().to_string().contains(&second.cluster_id));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scheduled_backup_tries_every_node_cleans_up_and_spares_other_clusters() {
     let (mut cluster, other, empty) =
         (Cluster::start(3).await, Cluster::start(1).await, Cluster::empty(1).await);
