@@ -170,6 +170,7 @@ impl Peers for PeersApi {
                 .collect(),
             room_bytes: self.node.storage.room_bytes().ok(),
             shard_bytes: self.node.storage.shard_bytes().into_iter().collect(),
+            responding: crate::cells::change::responding(&self.node).into_iter().collect(),
             timing: self.node.config.timing.to_string(),
             node_id: self.node.identity.node_id,
             disk_id: self.node.identity.disk_id.to_vec().into(),

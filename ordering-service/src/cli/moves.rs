@@ -79,7 +79,7 @@ pub(super) async fn retire(network: &SharedNetwork, servers: &[String], args: Re
     cluster.until_erased(&cluster.status().await?.catalogue.unwrap_or_default(), cell).await;
     let request = RetireCellRequest { cell: cell.to_owned(), lost_shards: plan.lost };
     connect_to_any(network, servers).await?.retire_cell(request).await.map_err(told)?;
-    println!("cell {cell} is retired: stop its nodes and its backups");
+    println!("cell {cell} is retired: stop its nodes and its backups, and wipe its disks");
     Ok(())
 }
 
@@ -141,6 +141,11 @@ impl Plan {
                 format!(", and its groups leave the region {region}")
             };
             lines.push(format!("shard {shard} moves to {to}{leaves}"));
+            if catalogue.shard(*shard).is_some_and(|of| of.previous_cell == *to) {
+                lines.push(format!(
+                    "that move is refused unless the disks of {to} were replaced since the shard left them"
+                ));
+            }
         }
         if !self.lost.is_empty() {
             lines.push(format!(
@@ -227,7 +232,8 @@ impl Cluster<'_> {
         let advice = if listed.previous_cell.is_empty() {
             ""
         } else {
-            ": back that cell up now, because its older backups lack the shard"
+            ": back that cell up now, because its older backups lack the shard. Sites know the members of its groups only if their \
+             --ordering names nodes of that cell"
         };
         println!("shard {shard} is in cell {to}{advice}");
         Ok(())
@@ -257,7 +263,7 @@ impl Cluster<'_> {
             loop {
                 let Some(status) = self.status_at(&node.address).await else {
                     eprintln!(
-                        "node {id} does not answer: it erases its copies when it returns. If it never does, wipe its disk"
+                        "node {id} does not answer: it erases its copies when it returns. If it never does, or its cell is retired first, wipe its disk"
                     );
                     break;
                 };

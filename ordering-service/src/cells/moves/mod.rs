@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use concordat_proto::{
+    catalogue::MAIN_CELL,
     ordering::v1::{CellShard, MoveShardRequest, MoveStage},
     raft::v1::{IdentifyResponse, administer_request::Change},
 };
@@ -157,6 +158,23 @@ async fn first_silent(node: &Node, targets: &[Target]) -> Option<NodeId> {
     }
 }
 
+/// Names a new voter that cannot call a node which the leader reaches. Behind such a one-way cut it could take votes, but neither lead the
+/// shard nor end the move.
+async fn one_way_cut(node: &Node, targets: &[Target], cells: [&str; 3]) -> Option<String> {
+    let involved = cells.into_iter().flat_map(|cell| nodes_of(node, cell)).map(|(id, ..)| id).collect();
+    let needed = &responding(node) & &involved;
+    let ready = targets.iter().filter(|target| target.votes && target.obstacle.is_none());
+    let ready: Vec<_> = ready.map(|target| target.id).collect();
+    let answers = join_all(ready.iter().map(|id| describe(node, *id))).await;
+    ready.into_iter().zip(answers).find_map(|(id, about)| unreached(id, about, &needed))
+}
+
+fn unreached(id: NodeId, about: Option<IdentifyResponse>, needed: &BTreeSet<NodeId>) -> Option<String> {
+    let Some(about) = about else { return Some(format!("node {id} does not respond")) };
+    let other = needed.iter().find(|other| !about.responding.contains(other))?;
+    Some(format!("node {id} cannot reach node {other}: repair the network"))
+}
+
 /// Returns what the move waits for, if it does.
 async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, ApiError> {
     // In this order, the directory is known to list every node of the membership that is still in the cluster.
@@ -185,10 +203,13 @@ async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, A
     let gives_first_votes = matches!(step, Step::SetVoters(_))
         && !targets.iter().any(|target| membership.voter_ids().any(|id| id == target.id));
     let ends_copying = step == Step::Advance && stage == MoveStage::Copying;
-    if (gives_first_votes || ends_copying)
-        && let Some(id) = first_silent(node, &targets).await
-    {
-        return Ok(Some(format!("node {id} does not respond")));
+    if gives_first_votes || ends_copying {
+        if let Some(id) = first_silent(node, &targets).await {
+            return Ok(Some(format!("node {id} does not respond")));
+        }
+        if let Some(cut) = one_way_cut(node, &targets, [destination, &listed.cell, MAIN_CELL]).await {
+            return Ok(Some(cut));
+        }
     }
     if ends_copying && let Some(problem) = clocks_ahead(node, destination, &listed.cell) {
         return Ok(Some(problem));
@@ -259,4 +280,19 @@ pub(crate) async fn may_join(node: &Node, shard: &Shard, member: &NodeInfo) -> R
     }
     catch_up(node).await?;
     Ok(listed().map(|listed| listed.cell) == cell_of(node, member))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_gets_no_vote_until_it_reaches_the_others() {
+        let about =
+            |nodes: &[NodeId]| Some(IdentifyResponse { responding: nodes.into(), ..Default::default() });
+        let needed = [1, 4, 7].into();
+        assert_eq!(unreached(7, about(&[1, 4, 7, 9]), &needed), None);
+        assert!(unreached(7, about(&[1, 7]), &needed).unwrap().contains("cannot reach node 4"));
+        assert!(unreached(7, None, &needed).is_some());
+    }
 }
