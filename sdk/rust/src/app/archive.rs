@@ -171,7 +171,13 @@ impl App {
                 .map(|group| self.import_group(db, group))
                 .collect::<Result<Vec<_>, Error>>()
         })?;
-        imported.iter().for_each(|(id, _)| self.announce_state(id));
+        for (id, _) in &imported {
+            if let (AnyGroupId::Logged(id), Some(_)) = (id, direct::random_part(id.as_bytes())) {
+                // Loading a group checks its peer against its members. It fails if this device is not in the group.
+                _ = self.client().group(id);
+            }
+            self.announce_state(id);
+        }
         // The read positions may cover the new messages.
         self.client().account().note_read();
         self.client().timelines().erase_expired_if_sure()?;
@@ -192,11 +198,14 @@ impl App {
         };
         let id = id.ok_or_else(|| invalid("is damaged"))?;
         let me = self.client().id().as_bytes();
-        let is_held = matches!(&id, AnyGroupId::Logged(id) if groups::read_record(db, id)?.is_some());
-        let peer = group
-            .peer
-            .as_deref()
-            .filter(|peer| !is_held && direct::peer(id.as_bytes(), me, &[], &[], Some(peer)).is_some());
+        let record = if let AnyGroupId::Logged(id) = &id { groups::read_record(db, id)? } else { None };
+        // A device that has joined after the other person left learns only from the archive who that was.
+        let provenance = record.as_ref().and_then(|record| record.provenance.as_ref());
+        let is_trusted = record.is_none() || provenance.is_some_and(|of| of.has_verified_leaves);
+        let authors = Vec::from_iter(provenance.map(|of| &of.creator.0[..]));
+        let peer = group.peer.as_deref().filter(|peer| {
+            is_trusted && direct::peer(id.as_bytes(), me, &[], &authors, Some(peer)).is_some()
+        });
         conversations::set_archived(db, &id, kind.tag(), group.name.as_deref(), peer)?;
         if group.is_trimmed {
             conversations::set_trimmed(db, &id)?;

@@ -15,12 +15,12 @@ use crate::{
     intents::Action,
     limits::MAX_UNREAD_COUNT,
     model::timeline::{
-        Message,
+        Message, Stage,
         direct::{self, Pair},
     },
     store::{
         StoreError, conversations, groups, intents, outbox,
-        pages::{Direction, Range},
+        pages::{Direction, Range, Reader},
         unread,
     },
     text::name,
@@ -144,17 +144,14 @@ impl App {
         if !is_invitation {
             let (timeline, now_ms) =
                 (Timeline::new(self, db, main)?, self.client().timelines().service_now_ms());
-            let last = timeline
-                .reader
-                .page(Range { with_quiet: false, ..Range::new(Direction::Older, 1) }, None)?
-                .pop();
+            let last = last_item(&timeline.reader)?;
             // As while it waited, the list shows no text of an invitation that was withdrawn.
             if !last.as_ref().map_or(Ok(false), |last| self.came_with_invitation(db, last))? {
                 last_message = last.map(|last| timeline.preview(&last)).transpose()?;
-                for part in &parts {
-                    let last = self.invited_after(db, part)?.unwrap_or(i64::MAX);
-                    unread = (unread + unread::count(db, part, last, now_ms)?).min(MAX_UNREAD_COUNT);
-                }
+            }
+            for part in &parts {
+                let last = self.invited_after(db, part)?.unwrap_or(i64::MAX);
+                unread = (unread + unread::count(db, part, last, now_ms)?).min(MAX_UNREAD_COUNT);
             }
             // Invitations that were declined or withdrawn leave nothing to show, unless there is an earlier history.
             let mut summaries = parts.iter().map(|part| conversations::read(db, part));
@@ -216,6 +213,15 @@ impl App {
             Base::new(id.clone(), record, outbox::read(db, &id.into())?).shown_name().map(|name| name.text);
         Ok(Some(Head { kind, status, name, is_unaccepted }))
     }
+}
+
+/// A failed message stays at the end of the timeline, but is the last one only until a newer one arrives.
+fn last_item(reader: &Reader<'_>) -> Result<Option<Message>, StoreError> {
+    let has_failed = |message: &&Message| matches!(message.stage, Stage::Failed { .. });
+    let limit = reader.unsent.iter().filter(has_failed).count() + 1;
+    let newest = reader.page(Range { with_quiet: false, ..Range::new(Direction::Older, limit) }, None)?;
+    let since = newest.iter().find(|item| !has_failed(item)).map_or(0, |item| item.time_ms);
+    Ok(newest.into_iter().find(|item| item.time_ms >= since))
 }
 
 impl Group {

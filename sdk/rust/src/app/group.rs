@@ -162,7 +162,20 @@ impl Group {
     /// Declines the invitation: leaves the group with all devices, and deletes the messages that have come with it.
     pub async fn decline(&self) -> Result<(), Error> {
         let client = self.app.client();
-        self.in_each_part("has no invitations", |id| async move { client.decline(&id).await }).await
+        let is_accepted = |id: &GroupId| client.is_confirmed(id).unwrap_or(false);
+        // A direct conversation that was started again has its earlier history in a group of its own.
+        let has_invitation = self
+            .parts()?
+            .iter()
+            .any(|part| matches!(&part.id, AnyGroupId::Logged(id) if part.is_held() && !is_accepted(id)));
+        self.in_each_part("has no invitations", |id| async move {
+            if has_invitation && is_accepted(&id) {
+                client.leave(&id).await
+            } else {
+                client.decline(&id).await
+            }
+        })
+        .await
     }
 
     /// Asks the other members to remove this person with all devices. The last member closes the group.
@@ -173,7 +186,15 @@ impl Group {
 
     /// Deletes the group at the service, for all members. Its messages stay on this device until [`forget`](Group::forget).
     pub async fn delete(&self) -> Result<(), Error> {
-        self.changing(self.app.client().delete_group(self.logged(FIXED_MEMBERS)?)).await
+        let client = self.app.client();
+        self.changing(client.delete_group(self.logged(FIXED_MEMBERS)?)).await?;
+        // Earlier groups of a direct conversation, which the other person has left, would keep it listed.
+        for part in self.parts()?.iter().filter(|part| *part != self && part.is_open()) {
+            if !part.is_complete_pair()? {
+                part.changing(client.leave(part.logged(FIXED_MEMBERS)?)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the group and its messages from this device. An MLS or DeMLS group has to be left first.

@@ -63,10 +63,19 @@ impl Group {
         Ok(queued.into_iter().filter(|message| message.group == self.id).filter_map(describe).collect())
     }
 
-    /// Takes a message out of the outbox, unless it was submitted. Returns whether it did.
+    /// Takes a message out of the outbox, with its edits and reactions, unless it was submitted. Returns whether it did.
     pub fn cancel(&self, id: u64) -> Result<bool, Error> {
+        let unsent = self.read(|timeline| Ok(timeline.reader.unsent.clone()))?;
+        let is_meant = |of: &&Message| {
+            of.group == self.id && matches!(of.stage, Stage::Outbox { item, .. } if item == id)
+        };
         let is_cancelled = self.backend().cancel(&self.app, id)?;
         if is_cancelled {
+            if let Some(cancelled) = unsent.iter().find(is_meant) {
+                let mut actions =
+                    unsent.iter().filter(|of| of.header.target_id() == Some(cancelled.header.id));
+                actions.try_for_each(|action| self.take_back(action).map(drop))?;
+            }
             self.app.client().write_timeline(timeline::count_erasure)?;
         }
         Ok(is_cancelled)

@@ -259,7 +259,7 @@ impl Group {
     }
 
     /// Deletes a message that no gateway can have. Returns whether it did.
-    fn take_back(&self, message: &Message) -> Result<bool, Error> {
+    pub(super) fn take_back(&self, message: &Message) -> Result<bool, Error> {
         let client = self.app.client();
         match message.stage {
             Stage::Outbox { item, .. } => self.app.handle(message.group.clone()).cancel(item),

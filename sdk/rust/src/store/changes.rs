@@ -122,3 +122,9 @@ pub(crate) fn departure(db: &Connection, group: &GroupId, member: &[u8]) -> Resu
         .optional()?
         .map(i64::unsigned_abs))
 }
+
+/// The devices that the log has removed.
+pub(crate) fn departed(db: &Connection, group: &GroupId) -> Result<Vec<Vec<u8>>, StoreError> {
+    let mut query = db.prepare_cached("SELECT member FROM departures WHERE group_id = ?1")?;
+    Ok(query.query_map([group.as_bytes()], |row| row.get(0))?.collect::<Result<_, _>>()?)
+}

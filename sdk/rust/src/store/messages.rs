@@ -243,6 +243,24 @@ pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[NewMessage]) -
     Ok(())
 }
 
+/// This device's messages at a position that still count: their numbers, and the outbox items that would send them again.
+pub(crate) fn own_at(
+    db: &Connection,
+    group: &GroupId,
+    rank: Rank,
+) -> Result<(Vec<i64>, Vec<OutboxItem>), StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT seq, item, body, kind != 0, is_quiet FROM messages INDEXED BY messages_by_position
+         WHERE group_id = ?1 AND position = ?2 AND item IS NOT NULL AND erased = 0 AND NOT is_void",
+    )?;
+    let own = query.query_map(params![group.as_bytes(), rank.0], |row| {
+        let mut item = OutboxItem::new(row.get::<_, Uint>(1)?.0, OutboxKind::Message, row.get(2)?);
+        item.special = Special::of(row.get(3)?, row.get(4)?);
+        Ok((row.get::<_, i64>(0)?, item))
+    })?;
+    Ok(own.collect::<Result<_, _>>()?)
+}
+
 /// This device's membership has ended, so the log never decides about the provisional messages here. Those of others stay where they are,
 /// behind entry `log_seq`. Own ones would come behind the removal, and are returned as failed. Those of a device that the log has removed
 /// since their epoch are void.
@@ -252,16 +270,7 @@ pub(crate) fn end_provisional(
     log_seq: u64,
     rank: Rank,
 ) -> Result<Vec<OutboxItem>, StoreError> {
-    let mut query = db.prepare_cached(
-        "SELECT seq, item, body, kind != 0, is_quiet FROM messages INDEXED BY messages_by_position
-         WHERE group_id = ?1 AND position = ?2 AND item IS NOT NULL AND erased = 0 AND NOT is_void",
-    )?;
-    let own = query.query_map(params![group.as_bytes(), Rank::UNDECIDED.0], |row| {
-        let mut item = OutboxItem::new(row.get::<_, Uint>(1)?.0, OutboxKind::Message, row.get(2)?);
-        item.special = Special::of(row.get(3)?, row.get(4)?);
-        Ok((row.get::<_, i64>(0)?, item))
-    })?;
-    let (numbers, items): (Vec<i64>, Vec<_>) = own.collect::<Result<_, _>>()?;
+    let (numbers, items) = own_at(db, group, Rank::UNDECIDED)?;
     numbers.into_iter().try_for_each(|seq| timeline::decided(db, &group.into(), seq, true))?;
     let mut query = db.prepare_cached(
         "SELECT seq FROM messages AS m INDEXED BY messages_by_position WHERE group_id = ?1 AND position = ?2 AND NOT is_void

@@ -478,3 +478,39 @@ fn a_failed_edit_goes_with_its_deleted_message() {
         assert_eq!((texts(&bobs), failure(&bobs, &id)), (vec!["(deleted)".into()], None));
     });
 }
+
+#[test]
+fn cancelling_a_post_cancels_its_edits_and_reactions() {
+    simulate(async |service| {
+        let (ann, bob) = ann_and_bob(service).await;
+        let (group, _) = pair(&ann, &bob, GroupKind::Mls).await;
+        let id = group.post("draft").await.unwrap();
+        group.edit(&id, "secret").await.unwrap();
+        group.react(&id, "👍").await.unwrap();
+        assert!(group.cancel(group.waiting().unwrap()[0].id).unwrap());
+        assert!(group.waiting().unwrap().is_empty());
+    });
+}
+
+#[test]
+fn a_decline_that_returns_late_erases_nothing_of_the_next_membership() {
+    simulate(async |service| {
+        let ann = idle(service, "ann", Invitations::Accept).await;
+        let transport = service.transport("bob", 0);
+        let bob = new_app(service, "bob", Invitations::Ask, transport.clone(), 0);
+        bob.client().publish_key_packages().await.unwrap();
+        let (hers, his) = pair(&ann, &bob, GroupKind::Mls).await;
+        transport.faults().is_offline = true;
+        let mut declining = Box::pin(his.decline());
+        assert!(futures::poll!(&mut declining).is_pending());
+
+        hers.remove(&["bob"]).await.unwrap();
+        hers.invite(&["bob"]).await.unwrap();
+        say(&hers, "welcome").await;
+        transport.faults().is_offline = false;
+        bob.sync().await.unwrap();
+        his.accept().unwrap();
+        declining.await.unwrap();
+        assert_eq!(texts(&his), ["welcome"]);
+    });
+}

@@ -110,11 +110,13 @@ impl GroupDriver<'_> {
     }
 
     async fn decline(&self) -> Result<(), Error> {
+        // The answer is for this stay, even if the next one begins while the call waits.
+        let record = self.record()?;
         // Before leaving, because the caller may not wait for the end.
-        self.store_answer(Answer::Declined, &self.record()?)?;
+        self.store_answer(Answer::Declined, &record)?;
         self.leave().await?;
         // In a group that was accepted earlier, messages have been stored meanwhile.
-        self.store_answer(Answer::Declined, &self.record()?)
+        self.store_answer(Answer::Declined, &record)
     }
 
     /// Applies an answer to the stay that `of` belongs to, unless another one has begun since. Declining deletes the messages that have come

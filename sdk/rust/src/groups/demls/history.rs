@@ -1,18 +1,23 @@
 //! Messages in the history: each once, however often it was sent, and in the place that the log gives it.
 
-use group_log::{ClientId, Content, EntryId, flags};
+use group_log::{ClientId, Content, EntryId, flags, person::person_of};
 
 use super::{process::Made, work::BranchWork};
 use crate::{
     error::Error,
     event::EventKind,
-    model::{AnyGroupId, MessageId, Place, Roster},
+    model::{
+        AnyGroupId, MessageId, Place, Roster,
+        timeline::{Unsent, direct},
+    },
     store::{
-        NewMessage, Rank, StoredMessage,
+        NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage,
         branch_entries::KnownEntry,
         changes, history,
         late::{self, LateMessage},
-        messages, rows, timeline,
+        messages,
+        outbox::Special,
+        rows, timeline,
     },
 };
 
@@ -97,12 +102,18 @@ impl BranchWork<'_> {
         let (seq, epoch) = (self.fork.next_message, made.epoch);
         self.fork.next_message += 1;
         self.is_reordered |= history::next(self.db, &self.group, (rank, seq))?.is_some();
+        let lacks_recipient = self.lacks_recipient(made)?;
+        if let Some(item) = item.filter(|_| lacks_recipient) {
+            let mut failed = OutboxItem::new(item, OutboxKind::Message, body.clone());
+            failed.special = Special::of(flags.has(flags::Flags::CONTENT), flags.has(flags::Flags::QUIET));
+            self.note_failed(Vec::from_iter(failed.is_said().then_some(failed)), &Unsent::NoRecipient);
+        }
         let message = StoredMessage { seq, place, epoch, sender, item, body };
         let new = NewMessage {
             message,
             id,
             header,
-            is_void: self.is_void(made)?,
+            is_void: lacks_recipient || self.is_void(made)?,
             rank,
             flags,
             first_entry: item.map(|_| made.first_entry()),
@@ -146,17 +157,39 @@ impl BranchWork<'_> {
         }
         // The first copy in the log decides whether the message counts.
         if let Some((_, number)) = stored.filter(|(old, _)| *old >= rank) {
-            timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), self.is_void(made)?)?;
+            let lacks_recipient = self.lacks_recipient(made)?;
+            if lacks_recipient {
+                let (_, own) = messages::own_at(self.db, &self.group, rank)?;
+                self.note_failed(own, &Unsent::NoRecipient);
+            }
+            let is_void = lacks_recipient || self.is_void(made)?;
+            timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), is_void)?;
         }
         Ok(())
+    }
+
+    /// The author of a message that the log has placed, and that was not made in the state at its head. One from an earlier state of the log is
+    /// recorded as an ordinary entry.
+    fn late_author<'m>(&self, made: &Made<'m>) -> Option<&'m ClientId> {
+        made.author
+            .filter(|_| !matches!(made.place, Place::Branch { .. }) && made.parent != self.record.state_id())
+    }
+
+    /// Whether the log has placed a message of a direct conversation behind the other person's departure.
+    fn lacks_recipient(&self, made: &Made<'_>) -> Result<bool, Error> {
+        let is_direct = direct::random_part(self.group.as_bytes()).is_some();
+        let Some(author) = self.late_author(made).filter(|_| is_direct) else { return Ok(false) };
+        let is_other = |member: &[u8]| person_of(member) != person_of(author.as_bytes());
+        Ok(changes::departed(self.db, &self.group)?.iter().any(|member| is_other(member))
+            && self
+                .roster(Some(self.record.state_id()))?
+                .is_some_and(|head| !head.ids().into_iter().any(is_other)))
     }
 
     /// Whether the log has placed a message behind its sender's removal. Somebody who was added on the message's branch is no member of
     /// the log's state either, but was not removed.
     fn is_void(&self, made: &Made<'_>) -> Result<bool, Error> {
-        // A message that was made in an earlier state of the log is recorded as an ordinary entry.
-        let is_behind = !matches!(made.place, Place::Branch { .. }) && made.parent != self.record.state_id();
-        let Some(author) = made.author.filter(|_| is_behind) else { return Ok(false) };
+        let Some(author) = self.late_author(made) else { return Ok(false) };
         let Some(removed_in) = changes::departure(self.db, &self.group, author.as_bytes())? else {
             return Ok(false);
         };

@@ -79,6 +79,19 @@ pub(super) struct Holdings {
     pub(super) changed: BTreeSet<String>,
 }
 
+impl Held {
+    /// `None` unless this device has sent it.
+    fn as_failed(&self) -> Option<Unsent> {
+        let said = match self.said.kind {
+            Kind::Plain => {
+                unnamed(&self.said.group, &self.said.sender, &self.body, self.said.is_quiet).into()
+            }
+            _ => self.said.clone(),
+        };
+        Some(Unsent { said, body: self.body.clone(), number: self.number?, has_failed: true })
+    }
+}
+
 impl Holdings {
     pub(super) fn new(device: &str) -> Self {
         let (held, unsent, groups, ended, unanswered, deleted_elsewhere, changed) = Default::default();
@@ -171,15 +184,7 @@ impl Holdings {
                     .held
                     .iter()
                     .filter(|held| held.said.group == *group && matches!(held.place, Where::Branch));
-                self.unsent.extend(own.filter_map(|held| {
-                    let said = match held.said.kind {
-                        Kind::Plain => {
-                            unnamed(group, &held.said.sender, &held.body, held.said.is_quiet).into()
-                        }
-                        _ => held.said.clone(),
-                    };
-                    Some(Unsent { said, body: held.body.clone(), number: held.number?, has_failed: true })
-                }));
+                self.unsent.extend(own.filter_map(Held::as_failed));
                 let is_provisional =
                     |held: &&mut Held| held.said.group == *group && matches!(held.place, Where::Branch);
                 for held in self.held.iter_mut().filter(is_provisional) {
@@ -214,6 +219,9 @@ impl Holdings {
             let placed = held.entry.and_then(|entry| ledger.logs[group].placed.get(&entry));
             if let Some(placed) = placed.filter(|placed| read.contains(&placed.position.0)) {
                 held.place = Where::Log(*placed);
+                if ledger.lacks_recipient(group, placed.position.0, &ledger.entries[&held.entry.unwrap()]) {
+                    self.unsent.extend(held.as_failed());
+                }
             }
         }
         self.touch(ledger, group);
@@ -355,8 +363,9 @@ impl Holdings {
                 if position.0 <= read || held.is_imported {
                     message.time_ms = Some(time_ms);
                     message.by_admin = ledger.is_admin(group, position.0, sender);
-                    message.by_member =
-                        ledger.is_member(group, position.0, &ledger.entries[&held.entry.unwrap()]);
+                    let entry = &ledger.entries[&held.entry.unwrap()];
+                    message.by_member = ledger.is_member(group, position.0, entry)
+                        && !ledger.lacks_recipient(group, position.0, entry);
                 }
             }
             Where::Stranded(seq) => {

@@ -244,6 +244,20 @@ impl Ledger {
         }
     }
 
+    /// Whether the other person had left a direct conversation by `seq`, unknown to the author of an entry.
+    pub(super) fn lacks_recipient(&self, group: &AnyGroupId, seq: u64, entry: &Entry) -> bool {
+        let Some(people) = pair(&self.conversations[group]) else { return false };
+        let has_other = |roster: &Roster| {
+            people.iter().any(|person| {
+                *person != super::reference::person_of(&entry.author) && roster.has_person(person)
+            })
+        };
+        let mut earlier = self.logs[group].states.range(..=seq).rev().map(|(_, state)| &self.rosters[state]);
+        has_other(self.readers(entry))
+            && earlier.next().is_some_and(|head| !has_other(head))
+            && earlier.any(has_other)
+    }
+
     /// Whether the log has removed the author of an entry after that entry's epoch, and up to `seq`.
     pub(super) fn has_removed_author(&self, group: &AnyGroupId, seq: u64, entry: &Entry) -> bool {
         let rosters =
