@@ -1,6 +1,6 @@
 // Generated from the Rust types by `make references`. Do not edit.
 
-export type Action = { "type": "join", trustGateway: boolean, } | { "type": "invite", clients: Array<string>, } | { "type": "remove", clients: Array<string>, } | { "type": "update" } | { "type": "send", data: Uint8Array, } | { "type": "messages", after: number, } | { "type": "keys" } | { "type": "sync" } | { "type": "leave" } | { "type": "delete" } | { "type": "forget" } | { "type": "accept" } | { "type": "decline" } | { "type": "rename", name: string, } | { "type": "setRights", rights: Array<string>, } | { "type": "setRole", person: string, role: string, } | { "type": "page", before: number | undefined, limit: number, } | { "type": "sendQuietly", data: Uint8Array, } | { "type": "sendTransient", data: Uint8Array, } | { "type": "queue", data: Uint8Array, isQuiet: boolean, } | { "type": "waiting" } | { "type": "cancel", id: number, } | { "type": "flush" } | { "type": "post", text: string, replyTo: string | undefined, thread: string | undefined, expiresInMs: number | undefined, attachments: Array<Attachment>, } | { "type": "react", id: string, emoji: string, } | { "type": "unreact", id: string, emoji: string, } | { "type": "edit", id: string, text: string, } | { "type": "deleteMessage", id: string, } | { "type": "timeline", anchor: Anchor, limit: number, thread: string | undefined, withQuiet: boolean, withChanges: boolean, } | { "type": "retry", id: string, } | { "type": "discard", id: string, } | { "type": "item", id: string, } | { "type": "markRead", upTo: string | undefined, };
+export type Action = { "type": "join", trustGateway: boolean, } | { "type": "invite", clients: Array<string>, } | { "type": "remove", clients: Array<string>, } | { "type": "update" } | { "type": "send", data: Uint8Array, } | { "type": "messages", after: number, } | { "type": "keys" } | { "type": "sync" } | { "type": "leave" } | { "type": "delete" } | { "type": "forget" } | { "type": "accept" } | { "type": "decline" } | { "type": "rename", name: string, } | { "type": "setRights", rights: Array<string>, } | { "type": "setRole", person: string, role: string, } | { "type": "page", before: number | undefined, limit: number, } | { "type": "sendQuietly", data: Uint8Array, } | { "type": "sendTransient", data: Uint8Array, } | { "type": "queue", data: Uint8Array, isQuiet: boolean, } | { "type": "waiting" } | { "type": "cancel", id: number, } | { "type": "flush" } | { "type": "post", text: string, replyTo: string | undefined, thread: string | undefined, expiresInMs: number | undefined, attachments: Array<Attachment>, } | { "type": "react", id: string, emoji: string, } | { "type": "unreact", id: string, emoji: string, } | { "type": "edit", id: string, text: string, } | { "type": "deleteMessage", id: string, } | { "type": "timeline", anchor: Anchor, limit: number, thread: string | undefined, withQuiet: boolean, withChanges: boolean, } | { "type": "diff", since: string, limit: number, thread: string | undefined, withQuiet: boolean, withChanges: boolean, } | { "type": "retry", id: string, } | { "type": "discard", id: string, } | { "type": "item", id: string, } | { "type": "markRead", upTo: string | undefined, };
 
 export type Anchor = { "type": "newest" } | { "type": "before", id: string, } | { "type": "after", id: string, } | { "type": "around", id: string, } | { "type": "firstUnread" };
 
@@ -507,6 +507,23 @@ export type GroupStatus = "joining" | "member" | "left" | "removed" | "closed" |
 export type Input = { "type": "open", number: number, file: Uint8Array, settings: Settings, } | { "type": "request", number: number, request: Request, } | { "type": "answer", call: number, message: Uint8Array, } | { "type": "end", call: number, failure: CallFailure | undefined, };
 
 /**
+ * An item that may be new, changed, moved or gone.
+ */
+export type ItemDiff = {
+/**
+ * Its id.
+ */
+id: string,
+/**
+ * Absent if the timeline has no such item.
+ */
+item: TimelineItem | undefined,
+/**
+ * The id of the item in front of it.
+ */
+previous: string | undefined, };
+
+/**
  * A new signature key under a known client id.
  */
 export type KeyChange = {
@@ -743,6 +760,19 @@ subject: string, };
  * What has changed in a group.
  */
 export type TimelineChangeKind = "joined" | "left" | "removed" | "renamed";
+
+/**
+ * The result of `Group::diff`.
+ */
+export type TimelineDiff = {
+/**
+ * For the next call.
+ */
+version: string,
+/**
+ * Absent if the caller has to load its items again.
+ */
+changes: Array<ItemDiff> | undefined, };
 
 /**
  * A message in a timeline, with its edits, deletion and reactions applied.
