@@ -154,6 +154,8 @@ impl Peers for PeersApi {
         _: Request<pb::IdentifyRequest>,
     ) -> Result<Response<pb::IdentifyResponse>, Status> {
         let (cluster, disk) = (self.node.identity.cluster(), self.node.storage.cell());
+        // A few pings, so that a new cut shows. A move that misses a node here asks again.
+        let responding = self.node.reach.reachable(self.node.timing.suspect_quorum_after * 2);
         Ok(Response::new(pb::IdentifyResponse {
             cell: self.node.config.cell.to_string(),
             generation: disk.generation,
@@ -170,7 +172,7 @@ impl Peers for PeersApi {
                 .collect(),
             room_bytes: self.node.storage.room_bytes().ok(),
             shard_bytes: self.node.storage.shard_bytes().into_iter().collect(),
-            responding: crate::cells::change::responding(&self.node).into_iter().collect(),
+            responding: responding.into_iter().chain([self.node.identity.node_id]).collect(),
             timing: self.node.config.timing.to_string(),
             node_id: self.node.identity.node_id,
             disk_id: self.node.identity.disk_id.to_vec().into(),

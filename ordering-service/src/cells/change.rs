@@ -147,7 +147,7 @@ pub(super) fn parse_cell(name: &str) -> Result<CellName, ApiError> {
 }
 
 /// The nodes that answer pings, and this one.
-pub(crate) fn responding(node: &Node) -> BTreeSet<NodeId> {
+pub(super) fn responding(node: &Node) -> BTreeSet<NodeId> {
     let mut nodes = node.reach.reachable(node.timing.alive_within());
     nodes.insert(node.identity.node_id);
     nodes

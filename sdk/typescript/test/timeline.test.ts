@@ -110,7 +110,9 @@ test("an extended snapshot keeps its first item, and loads only the items that c
     const expected = await theirs.timeline({ after: ids[4], limit: 999 })
     await shows(timeline, (page) => isDeepStrictEqual(page, expected))
   }
-  const limits = requests.mock.calls.flatMap(({ arguments: [sent] }) => ("action" in sent && sent.action.type === "timeline" ? [sent.action.limit] : []))
+  const limits = requests.mock.calls.flatMap(({ arguments: [sent] }) =>
+    "action" in sent && sent.action.type === "timeline" ? [sent.action.limit] : [],
+  )
   assert.deepEqual(new Set(limits), new Set([1, 999]))
 })
 

@@ -53,7 +53,8 @@ export class WatchedTimelines {
   get(query: TimelineQuery): TimelineSnapshot {
     const key = JSON.stringify(query)
     const onSubscribed = (hasSubscribers: boolean) => this.#subscribed[hasSubscribers ? "add" : "delete"](timeline)
-    const timeline: WatchedTimeline = this.#known.get(key) ?? new WatchedTimeline(new Range(query, this.source, this.report), this.report, onSubscribed)
+    const timeline: WatchedTimeline =
+      this.#known.get(key) ?? new WatchedTimeline(new Range(query, this.source, this.report), this.report, onSubscribed)
     this.#known.delete(key)
     this.#known.set(key, timeline)
     if (this.#known.size > this.#subscribed.size + MAX_IDLE_SNAPSHOTS) {

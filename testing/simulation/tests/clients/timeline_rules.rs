@@ -178,7 +178,7 @@ fn declining_a_second_invitation_keeps_the_first_history() {
             anns.remove(&["bob"]).await.unwrap();
             bob.sync().await.unwrap();
             let withdrawn = bob.conversations_of(std::slice::from_ref(&bobs)).unwrap().remove(0);
-            assert_eq!((withdrawn.last_message, withdrawn.unread), (None, 0));
+            assert_eq!((withdrawn.last_message, withdrawn.unread), (None, 1), "only the old message counts");
             anns.invite(&["bob"]).await.unwrap();
             bob.sync().await.unwrap();
             bobs.decline().await.unwrap();
