@@ -4,7 +4,10 @@
 use std::{collections::BTreeSet, fs};
 
 use group_log::flags::Flags;
-use mls_client::{AnyGroupId, app::TimelineItem};
+use mls_client::{
+    AnyGroupId,
+    app::{Delivery, TimelineItem},
+};
 
 use super::{
     DISHONEST, STRANGER,
@@ -143,12 +146,15 @@ impl History<'_> {
         let is_invited = |item: &TimelineItem| {
             unaccepted.iter().any(|part| device.has.came_with_invitation(part.id(), &item.id))
         };
-        let is_hidden =
-            listed.is_invitation || shown.iter().rfind(|item| !item.is_quiet).is_some_and(is_invited);
-        let shown = if is_hidden { &[] } else { shown };
+        let shown = if listed.is_invitation { &[] } else { shown };
+        // A failed message is the last one only until a newer one arrives.
+        let has_failed = |item: &TimelineItem| item.failure.is_some() && item.delivery == Delivery::Sending;
+        let since =
+            shown.iter().rfind(|item| !item.is_quiet && !has_failed(item)).map_or(0, |item| item.time);
         let last = shown
             .iter()
-            .rfind(|item| !item.is_quiet)
+            .rfind(|item| !item.is_quiet && item.time >= since)
+            .filter(|last| !is_invited(last))
             .map(|last| TimelineItem { reactions: Vec::new(), ..last.clone() });
         let unread = shown.iter().filter(|item| item.is_unread && !is_invited(item)).count();
         assert_eq!(
