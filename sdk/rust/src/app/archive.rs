@@ -255,7 +255,10 @@ fn archive_up_to(
         }
         // A provisional message has no position yet, and follows the last final one.
         position = if message.is_final() { message.order.0.max(0) } else { position + 1 };
-        let erased = message.erased.map_or_else(|| why_hidden(reader, &message), |why| Ok(Some(why)))?;
+        // An edited message has no body of its own, but a queued deletion hides it too.
+        let is_there =
+            message.erased.is_none() || (message.end().is_none() && !reader.edits(&message)?.is_empty());
+        let erased = if is_there { why_hidden(reader, &message)?.or(message.erased) } else { message.erased };
         let (Reference { id: entry_id, exact }, message) =
             (reader.rows.reference_to(&message)?, reader.rows.with_body(message)?);
         let reply_to = message

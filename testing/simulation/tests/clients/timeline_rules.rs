@@ -514,3 +514,19 @@ fn a_decline_that_returns_late_erases_nothing_of_the_next_membership() {
         assert_eq!(texts(&his), ["welcome"]);
     });
 }
+
+#[test]
+fn an_archive_has_an_edited_reply_as_deleted_while_its_deletion_is_queued() {
+    simulate(async |service| {
+        let (ann, bob) = ann_and_bob(service).await;
+        let (group, _) = pair(&ann, &bob, GroupKind::Mls).await;
+        let root = say(&group, "root").await;
+        let reply = group.post(Post { thread: Some(root.clone()), ..Post::from("reply") }).await.unwrap();
+        group.edit(&reply, "edited").await.unwrap();
+        group.flush().await.unwrap();
+        group.delete_message(&reply).await.unwrap();
+        let phone = new_app(service, "ann;device=phone", Invitations::Ask, service.transport("ann", 0), 0);
+        phone.import_history(&ann.export_history(&[7; 32], None).unwrap(), &[7; 32]).unwrap();
+        assert_eq!(phone.handle(group.id().clone()).item(&root).unwrap().unwrap().thread_replies, 0);
+    });
+}

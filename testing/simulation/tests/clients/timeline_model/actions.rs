@@ -156,8 +156,7 @@ impl History<'_> {
             assert_eq!(item.reply_to, post.reply_to);
             let asked = post.expires_in.map(|lifetime| now_ms() + lifetime.as_millis() as u64);
             let error = item.expires_ms.unwrap_or(0).abs_diff(asked.unwrap_or(0));
-            // It is rounded up to a second, and the service's time is known to half a round trip.
-            assert!(error < 2000, "the expiry is wrong by {error} ms");
+            assert!(error < 1100, "the expiry is wrong by {error} ms");
         }
     }
 

@@ -36,7 +36,6 @@ macro_rules! pass_on {
 impl Transport for Tap {
     pass_on! {
         new_group_id(pb::NewGroupIdRequest) -> pb::NewGroupIdResponse;
-        get_time(pb::GetTimeRequest) -> pb::GetTimeResponse;
         create_group(pb::CreateGroupRequest) -> Accepted;
         subscribe(pb::SubscribeRequest) -> CallStream<pb::SubscribeResponse>;
         listen(pb::ListenRequest) -> CallStream<pb::ListenResponse>;
@@ -69,6 +68,15 @@ impl Transport for Tap {
         answer_group(pb::AnswerGroupRequest) -> pb::AnswerGroupResponse;
         read_records(pb::ReadRecordsRequest) -> pb::ReadRecordsResponse;
         write_record(pb::WriteRecordRequest) -> pb::WriteRecordResponse;
+    }
+
+    /// A device knows the service's time only to half a round trip, but the reference needs it exactly. So both directions take equally long.
+    fn get_time(&self, request: pb::GetTimeRequest) -> Call<'_, pb::GetTimeResponse> {
+        Box::pin(async move {
+            let asked = super::now_ms();
+            self.gateway.get_time(request).await?;
+            Ok(pb::GetTimeResponse { now_ms: asked.midpoint(super::now_ms()) })
+        })
     }
 
     fn fetches_trees(&self) -> bool {
