@@ -169,7 +169,7 @@ impl Group {
             .iter()
             .any(|part| matches!(&part.id, AnyGroupId::Logged(id) if part.is_held() && !is_accepted(id)));
         self.in_each_part("has no invitations", |id| async move {
-            if has_invitation && is_accepted(&id) {
+            if is_accepted(&id) && (has_invitation || AnyGroupId::from(&id) != self.id) {
                 client.leave(&id).await
             } else {
                 client.decline(&id).await
@@ -188,10 +188,14 @@ impl Group {
     pub async fn delete(&self) -> Result<(), Error> {
         let client = self.app.client();
         self.changing(client.delete_group(self.logged(FIXED_MEMBERS)?)).await?;
-        // Earlier groups of a direct conversation, which the other person has left, would keep it listed.
+        // A direct conversation would continue in its other groups. Only their creators can delete those.
         for part in self.parts()?.iter().filter(|part| *part != self && part.is_open()) {
-            if !part.is_complete_pair()? {
-                part.changing(client.leave(part.logged(FIXED_MEMBERS)?)).await?;
+            let id = part.logged(FIXED_MEMBERS)?;
+            match part.changing(client.delete_group(id)).await {
+                Err(error) if error.reason == ErrorReason::PermissionDenied => {
+                    part.changing(client.leave(id)).await?
+                }
+                deleted => deleted?,
             }
         }
         Ok(())
@@ -201,6 +205,15 @@ impl Group {
     pub async fn forget(&self) -> Result<(), Error> {
         let (client, parts) = (self.app.client(), self.parts()?);
         self.backend().check_forgettable(&self.app)?;
+        // A direct conversation is forgotten as a whole, apart from a new invitation. The groups that have both people come last.
+        for part in parts.iter().rev().filter(|part| *part != self && part.is_open() && !part.is_unaccepted())
+        {
+            if part.is_complete_pair()? {
+                part.backend().check_forgettable(&self.app)?;
+            } else if part.state()?.members.iter().all(|member| self.app.is_own(member.as_bytes())) {
+                part.changing(client.leave(part.logged(FIXED_MEMBERS)?)).await?;
+            }
+        }
         for part in parts {
             match &part.id {
                 id if !part.is_held() && self.app.is_known(id) => {

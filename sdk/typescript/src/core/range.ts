@@ -128,7 +128,8 @@ export class Range {
     const size = Math.max(last.items.length + newer, last.hasNewer ? 0 : MAX_GROWTH)
     let page = await (patched ? this.#growNewer(patched, size) : this.#fromFirst(last, size))
     if (page && page.items.length > size) page = { ...page, items: page.items.slice(0, size), hasNewer: true }
-    if (page) return this.#growOlder(page, page.items.length + older)
+    // A range that had the start of the timeline also shows what is placed in front of it.
+    if (page) return this.#growOlder(page, page.items.length + (last.hasOlder ? older : this.#pageSize))
     if (last.items.length > 0 || !("id" in anchor)) return this.#newest(this.#pageSize)
     // Nothing was before or after the anchor, so an extension begins with the anchor itself.
     return this.#read(older + newer > 0 ? { type: "around", id: anchor.id } : anchor, this.#pageSize)

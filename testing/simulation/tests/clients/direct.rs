@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mls_client::app::{App, ErrorReason, Group, GroupKind, Invitations};
+use mls_client::app::{App, ErrorReason, Group, GroupKind, GroupStatus, Invitations};
 use tokio::time::sleep;
 
 use crate::{
@@ -106,5 +106,25 @@ fn a_message_that_the_log_places_behind_the_other_persons_departure_fails() {
         sleep(Duration::from_secs(1)).await;
         start_again(&people, GroupKind::Demls).await.1.accept().unwrap();
         until("the list has the newer message", || last().is_some_and(|text| text == "again")).await;
+    });
+}
+
+#[test]
+fn a_conversation_is_deleted_and_forgotten_as_a_whole() {
+    simulate(async |service| {
+        for kind in KINDS {
+            let (people, old) = talking(service, kind).await;
+            leave(&people[1], &old).await;
+            let (again, invitation) = start_again(&people, kind).await;
+            invitation.accept().unwrap();
+            assert_eq!(old[1].forget().await.unwrap_err().reason, ErrorReason::Member);
+            assert_eq!(texts(&again), ["one", "two", "again"]);
+
+            // Bob ends the new group, or Ann the old one.
+            if kind == GroupKind::Mls { &again } else { &old[0] }.delete().await.unwrap();
+            until("Ann is out", || invitation.state().unwrap().status != GroupStatus::Member).await;
+            invitation.forget().await.unwrap();
+            assert!(people[0].conversations().unwrap().is_empty());
+        }
     });
 }
