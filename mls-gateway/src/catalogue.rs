@@ -33,6 +33,15 @@ pub(crate) async fn store(cluster: Arc<Cluster>, store: Arc<Store>) {
     }
 }
 
+/// The catalogue without the restores after `version`.
+pub(crate) fn as_of(newest: &Catalogue, version: u64) -> Catalogue {
+    let mut earlier = Catalogue { version, ..newest.clone() };
+    for shard in earlier.shards.iter_mut().filter(|shard| newest.shard_generation(shard.shard) > version) {
+        shard.generation = Some(0);
+    }
+    earlier
+}
+
 /// The name under which gateways link their relays. A gateway that has set its copies of a restored cell aside must not exchange entries
 /// with one that has not, so the name includes the last restore that this process started with.
 pub(crate) fn relay_name(cluster: &Cluster, cluster_id: &str) -> String {

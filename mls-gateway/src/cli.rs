@@ -80,6 +80,7 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
         keeping: if config.away.is_some() { RetentionConfig::for_site() } else { RetentionConfig::default() },
         ..DemlsParts::new(data_dir)
     });
+    crate::restore::postpone_if_cut_off(&mut parts).await?;
     let gateway = Gateway::start(parts)?;
     let _desk = gateway.site_desk().zip(config.data_dir).map(|(desk, data_dir)| desk.listen(data_dir));
     tracing::info!(address = %gateway.address(), "serving clients");

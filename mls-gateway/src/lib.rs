@@ -19,6 +19,7 @@ mod directory;
 mod fanout;
 mod grpc;
 mod readiness;
+mod restore;
 mod revocations;
 mod validation;
 mod wire;

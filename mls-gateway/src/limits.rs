@@ -294,6 +294,10 @@ pub(crate) const SITE_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const SITE_DETOUR_TIMEOUT: Duration = Duration::from_secs(3);
 /// For TCP, TLS and the first call together.
 pub(crate) const SITE_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a site that starts after a restore tries to reach a node, before it keeps its former data.
+pub(crate) const SITE_RESTORE_PROBE: Duration = Duration::from_secs(10);
+/// Entries that wait for a restored log count as backlog up to this number, because each status reads them.
+pub(crate) const SALVAGED_COUNTED: usize = 1000;
 /// Longest pause between two attempts to connect.
 pub(crate) const SITE_RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A connection on which nothing arrives for so long is cut. Nodes ping an idle one every 25 seconds.

@@ -115,6 +115,8 @@ pub struct Parts {
     pub away: Option<Duration>,
     /// For a site's warnings.
     pub certificate_expiry: Option<CertificateExpiry>,
+    /// The copies of a restored cell's groups stay, so the gateway still needs a restart before it uses that cell.
+    pub keeps_outdated_copies: bool,
 }
 
 /// What a gateway serves DeMLS groups with.
@@ -173,6 +175,7 @@ impl Parts {
             wakeups: None,
             away: None,
             certificate_expiry: None,
+            keeps_outdated_copies: false,
         }
     }
 }
@@ -212,21 +215,26 @@ impl Gateway {
             }
             None => None,
         };
-        let stored = store
-            .as_ref()
-            .zip(parts.demls.as_ref())
-            .map(|(store, demls)| store.adopt_catalogue(&demls.data_dir));
+        let (first, newest) = match store.as_ref().zip(parts.demls.as_ref()) {
+            Some((store, _)) if parts.keeps_outdated_copies => store
+                .catalogue()?
+                .map(|(version, newest)| (catalogue::as_of(&newest, version), newest))
+                .unzip(),
+            Some((store, demls)) => (store.adopt_catalogue(&demls.data_dir)?, None),
+            None => (None, None),
+        };
         let identity = Some(Identity {
             gateway: store.as_ref().map(|store| store.gateway_id()),
             cluster_id: parts.cluster_id.or_else(|| store.as_ref()?.cluster()),
             started_ms: parts.clock.now_ms(),
             is_site: parts.away.is_some(),
             region: Some(parts.region),
-            catalogue: stored.transpose()?.flatten(),
+            catalogue: first,
         });
         let network = Arc::clone(&parts.network);
         let (rng, site) = (&parts.rng, &parts.site);
         let cluster = Arc::new(Cluster::connect(&parts.ordering, parts.network, rng, identity, site));
+        newest.into_iter().for_each(|newest| cluster.board.cells.learn(newest));
         let (fanout, sweeper) = Fanout::start(Arc::clone(&cluster));
         let mut tasks = vec![sweeper, spawn(catalogue::observe(Arc::clone(&cluster)))];
         if let Some(demls) = &parts.demls {

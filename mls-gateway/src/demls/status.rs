@@ -206,6 +206,8 @@ impl Contacts {
 async fn backlog(registry: &Registry, now_ms: u64) -> Snapshot {
     let gateway_id = format!("{:032x}", u128::from_be_bytes(registry.store().gateway_id().0));
     let mut snapshot = Snapshot { gateway_id, ..Snapshot::default() };
+    // An operator evicts a former id by this figure, so it must not be 0 while entries wait for a restored log.
+    snapshot.backlog_entries += registry.store().count_salvaged(crate::limits::SALVAGED_COUNTED) as u64;
     for group in registry.unsettled().into_values() {
         let backlog = &group.core.lock().await.backlog;
         snapshot.backlog_entries += backlog.entries;

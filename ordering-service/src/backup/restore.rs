@@ -152,8 +152,7 @@ impl<'a> Plan<'a> {
         };
         let (cell, found) = (self.cell.clone().unwrap_or_default(), cluster.cluster_id);
         // A restore of main/1 draws a cluster id, so a second attempt finds one that no backup has.
-        let is_own_cluster =
-            self.cluster_id == Some(&found) || lineage::are_related(&self.origin.cluster_id, &found);
+        let is_own_cluster = lineage::are_related(&self.origin.cluster_id, &found);
         if disk.stage != Stage::Member || (disk.name == cell && is_own_cluster) {
             return Ok(());
         }

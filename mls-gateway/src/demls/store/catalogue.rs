@@ -17,17 +17,21 @@ impl Store {
         self.sync()
     }
 
+    /// The version as of which the copies are valid, and the newest catalogue.
+    pub(crate) fn catalogue(&self) -> Result<Option<(u64, Catalogue)>, StoreError> {
+        let Some(row) = self.get(CATALOGUE)? else { return Ok(None) };
+        let damaged = || StoreError::damaged("the catalogue", "it cannot be decoded");
+        let (valid_as_of, catalogue) = row.split_first_chunk().ok_or_else(damaged)?;
+        Ok(Some((u64::from_be_bytes(*valid_as_of), Catalogue::decode(catalogue).map_err(|_| damaged())?)))
+    }
+
     /// Returns the stored catalogue, after deleting the groups of each cell that was given up while the gateway last ran: their copies may
     /// be ahead of the restored logs. Their queues are salvaged. The storage as it was is kept in a folder in `directory`. Blocks.
     pub(crate) fn adopt_catalogue(
         self: &std::sync::Arc<Self>,
         directory: &Path,
     ) -> Result<Option<Catalogue>, StoreError> {
-        let Some(row) = self.get(CATALOGUE)? else { return Ok(None) };
-        let damaged = || StoreError::damaged("the catalogue", "it cannot be decoded");
-        let (valid_as_of, catalogue) = row.split_first_chunk().ok_or_else(damaged)?;
-        let (valid_as_of, catalogue) =
-            (u64::from_be_bytes(*valid_as_of), Catalogue::decode(catalogue).map_err(|_| damaged())?);
+        let Some((valid_as_of, catalogue)) = self.catalogue()? else { return Ok(None) };
         let is_outdated = |shard| catalogue.shard_generation(shard) > valid_as_of;
         let mut outdated = Vec::new();
         for id in self.groups()? {

@@ -42,11 +42,13 @@ impl Store {
         self.put_copied([&PERSON[..], id].concat(), person.map(Message::encode_to_vec), erases)
     }
 
-    /// Puts the people with pending changes again, without their positions in the former cluster's directory. A revocation that was made
+    /// Puts the residents and the people with pending changes again, without their positions in the former cluster's directory. A revocation that was made
     /// while that was lost must reach the restored one.
-    pub(super) fn keep_pending_changes(&self, batch: &mut WriteBatch) -> Result<(), StoreError> {
-        for mut person in self.site_people()?.into_iter().filter(|person| !person.changes.is_empty()) {
+    pub(super) fn keep_own_people(&self, batch: &mut WriteBatch) -> Result<(), StoreError> {
+        let is_kept = |person: &SitePerson| person.resident_until_ms > 0 || !person.changes.is_empty();
+        for mut person in self.site_people()?.into_iter().filter(is_kept) {
             person.index = 0;
+            person.entry.take_if(|_| person.changes.is_empty());
             person.entry.iter_mut().for_each(|entry| entry.restriction = 0);
             batch.put([&PERSON[..], &digest(&person.person)].concat(), person.encode_to_vec());
         }

@@ -182,7 +182,7 @@ impl Store {
         for kind in [erasure::RESTRICTION, directory::DIRECTORY] {
             batch.delete_range([kind], [kind + 1]);
         }
-        self.keep_pending_changes(&mut batch)?;
+        self.keep_own_people(&mut batch)?;
         batch.delete(CONTACT);
         batch.delete(catalogue::CATALOGUE);
         batch.put(MARKER, encode_marker(id, Some(cluster_id)));

@@ -57,6 +57,12 @@ impl GroupRows {
 }
 
 impl Store {
+    /// The number of salvaged entries, up to `most`.
+    pub(crate) fn count_salvaged(&self, most: usize) -> usize {
+        let rows = self.scan(&[SALVAGED], &[SALVAGED]).map_while(Result::ok);
+        rows.filter(|(_, value)| !value.is_empty()).take(most).count()
+    }
+
     /// The groups that have salvaged entries.
     pub(crate) fn salvaged_groups(&self) -> Result<Vec<GroupId>, StoreError> {
         let (mut groups, mut from) = (Vec::new(), vec![SALVAGED]);

@@ -70,6 +70,8 @@ fn a_site_that_moves_to_a_restored_cluster_keeps_its_backlog_and_its_unconfirmed
         content: group_log::Content::Application { message: "at sea".into() },
         facts: Default::default(),
     };
+    let resident = SitePerson { person: "ann".into(), index: 9, resident_until_ms: 7, ..Default::default() };
+    store.put_site_person(&group_log::account::digest(b"ann"), Some(&resident), false).unwrap();
     // Groups 2 and 4 are unconfirmed, and only group 5 has no backlog.
     for n in 1..=5 {
         let rows = GroupRows::new(Arc::clone(&store), group(n));
@@ -87,6 +89,8 @@ fn a_site_that_moves_to_a_restored_cluster_keeps_its_backlog_and_its_unconfirmed
     assert_eq!(store.salvaged_groups().unwrap(), [1, 3, 5].map(group));
     let rows = [1, 2, 3, 4, 5].map(|n| GroupRows::new(Arc::clone(&store), group(n)));
     let counts = rows.map(|rows| (rows.queue(0).count(), rows.salvaged().count()));
+    assert_eq!(store.count_salvaged(10), 2);
+    assert_eq!(store.site_people().unwrap(), [SitePerson { index: 0, ..resident }]);
     assert_eq!(counts, [(0, 1), (1, 0), (0, 1), (1, 0), (0, 0)]);
 }
 

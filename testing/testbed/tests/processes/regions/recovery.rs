@@ -170,8 +170,15 @@ async fn a_site_delivers_its_backlog_to_a_restored_cell_without_the_authors() {
     let gateways = world.admin(&main, &["gateways"]).await;
     assert!(gateways.contains(" NO "), "the cell does not wait for the site: {gateways}");
     cluster.heal();
+    // A restart without the link deletes nothing that the site could not read again.
+    until("the site to learn of the restore", async || needs_restart(&world, SHIP).await).await;
+    world.links.isolate(SHIP, Cut::Reset).unwrap();
     restart(SHIP).await;
-    until("the backlog to be read ashore", async || cid.page(&room.id, None, 10).unwrap().len() == 4).await;
+    ship.service().wait_serving().await.unwrap();
+    room.say(&ann).await.unwrap();
+    cluster.heal();
+    restart(SHIP).await;
+    until("the backlog to be read ashore", async || cid.page(&room.id, None, 10).unwrap().len() == 5).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
