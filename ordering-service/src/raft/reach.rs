@@ -203,14 +203,13 @@ impl Reach {
 
     /// Gateways that watch a node which answered a ping within `limit`.
     pub fn gateways(&self, limit: Duration) -> BTreeSet<GatewayId> {
-        let reachable = self.reachable(limit);
+        self.gateways_at(&self.reachable(limit))
+    }
+
+    /// Gateways that watch one of these other nodes, as of its last answer.
+    pub(crate) fn gateways_at(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<GatewayId> {
         let gateways = self.gateways.lock();
-        gateways
-            .iter()
-            .filter(|(node, _)| reachable.contains(node))
-            .flat_map(|(_, ids)| ids)
-            .copied()
-            .collect()
+        gateways.iter().filter(|(node, _)| nodes.contains(node)).flat_map(|(_, ids)| ids).copied().collect()
     }
 
     /// Round trips from this node, `me`, to those that answered a ping within `limit`, and between those.

@@ -175,6 +175,21 @@ fn unreached(id: NodeId, about: Option<IdentifyResponse>, needed: &BTreeSet<Node
     Some(format!("node {id} cannot reach node {other}: repair the network"))
 }
 
+/// Names a gateway that is connected to the leader's cell and not to `to`, and so would lose the shard's groups.
+fn stranded_gateway(node: &Node, to: &str) -> Option<String> {
+    // Sites do not connect to a cell without shards.
+    node.catalogue()?.shards_of(to).next()?;
+    let connected = |cell| {
+        let nodes = nodes_of(node, cell).into_iter().map(|(id, ..)| id).collect();
+        node.reach.gateways_at(&(&responding(node) & &nodes))
+    };
+    let here = &connected(node.config.cell.as_str()) | &node.watchers.here();
+    let id = u128::from_be_bytes(here.difference(&connected(to)).next()?.0);
+    Some(format!(
+        "gateway {id:032x} is not connected to cell {to}: let it reach that cell's API addresses, or restart or stop it"
+    ))
+}
+
 /// Returns what the move waits for, if it does.
 async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, ApiError> {
     // In this order, the directory is known to list every node of the membership that is still in the cluster.
@@ -211,7 +226,10 @@ async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, A
             return Ok(Some(cut));
         }
     }
-    if ends_copying && let Some(problem) = clocks_ahead(node, destination, &listed.cell) {
+    if ends_copying
+        && let Some(problem) =
+            clocks_ahead(node, destination, &listed.cell).or_else(|| stranded_gateway(node, destination))
+    {
         return Ok(Some(problem));
     }
     let deadline = Instant::now() + limits::ADMIN_TIMEOUT;

@@ -63,3 +63,24 @@ async fn a_site_goes_on_with_a_group_of_another_cell_while_it_is_cut_off_and_mer
     talk(&rooms).await;
     world.until_healthy(&main).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_waits_for_a_gateway_that_reaches_only_the_old_cell() {
+    let world = World::start(Setup { has_ship: true, ..Setup::default() }).await;
+    let main = world.cluster.node(1);
+    world.links.cut(SHIP, "eu", Cut::Reset).unwrap();
+    // Under a new id, because a node counts a gateway as connected for a while after a cut.
+    let gateway = world.gateway(SHIP);
+    gateway.service().kill().await.unwrap();
+    std::fs::remove_dir_all(gateway.data_dir()).unwrap();
+    gateway.service().start().unwrap();
+    gateway.service().wait_serving().await.unwrap();
+    world.client("ann", SHIP).await;
+    let heal = async {
+        let reason = async || main.admin().status().await.unwrap().move_waits_for;
+        until("the move to name the gateway", async || reason().await.contains("not connected to cell eu/1"))
+            .await;
+        world.cluster.heal();
+    };
+    tokio::join!(world.admin(&main, &["move-shard", "1", "--to", "eu/1", "--yes"]), heal);
+}
