@@ -98,8 +98,10 @@ const hasItems = <T>(list: readonly T[], items: readonly T[]) => list.length ===
 
 /** `items`, with the objects of `last` wherever they are equal; or `last` itself. */
 export function reuse<T>(last: T[], items: T[], keyOf: (item: T) => string): T[] {
-  const known = new Map(last.map((item) => [keyOf(item), item]))
-  const kept = items.map((item) => {
+  // Most items of a long timeline are the same objects in the same places.
+  const known = new Map(last.filter((item, i) => item !== items[i]).map((item) => [keyOf(item), item]))
+  const kept = items.map((item, i) => {
+    if (item === last[i]) return item
     const former = known.get(keyOf(item))
     return former && isSame(former, item) ? former : item
   })
