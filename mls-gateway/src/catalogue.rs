@@ -90,7 +90,10 @@ pub(crate) async fn observe(cluster: Arc<Cluster>) {
                 catalogue.shards_of(cell).any(|shard| cluster.modes.of(shard) != Mode::Unavailable);
             values.extend(metrics::cell(cell, is_reachable, cells.needs_restart(cell)));
             if cells.needs_restart(cell) && logged.insert(cell.clone()) {
-                tracing::error!(cell, "this cell was given up: restart this gateway to use it again");
+                tracing::error!(
+                    cell,
+                    "this cell was given up: restart this gateway to use it again, once the cell is restored"
+                );
             }
         }
         gauges.replace(values);

@@ -208,7 +208,7 @@ impl Interceptor for NameCluster {
 }
 
 /// A request that depends on no copy of a data shard, and so is not refused after a cell's restore.
-pub(super) fn despite_restores<T>(message: T) -> Request<T> {
+pub(crate) fn despite_restores<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(CATALOGUE_KEY, u64::MAX.into());
     request

@@ -27,6 +27,7 @@ mod upstream;
 
 use std::sync::Arc;
 
+pub(crate) use binding::despite_restores;
 pub(crate) use clones::Uniqueness;
 use concordat_proto::{catalogue::MAIN_REGION, gateway::v1::Reach, ordering::v1::Catalogue};
 pub(crate) use follow::InboxSink;

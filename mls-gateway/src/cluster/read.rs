@@ -448,6 +448,11 @@ impl Reader {
         }
     }
 
+    /// Whether a site is connected to one of its configured nodes.
+    pub(crate) fn has_home(&self) -> bool {
+        self.pool.home().is_some()
+    }
+
     /// Opens a site's watch of the directory.
     pub(crate) async fn watch_directory(
         &self,

@@ -114,6 +114,7 @@ impl SiteDirectory {
         let ended = || Status::unavailable("the node closed the watch");
         self.end_residencies()?;
         requests.try_send(self.first_request()).map_err(|_| ended())?;
+        let (is_at_home, mut looks) = (paths.cluster.reader.has_home(), ticker(SITE_RETRY_PAUSE));
         let mut responses = paths.cluster.reader.watch_directory(ReceiverStream::new(sent)).await?;
         loop {
             changes.borrow_and_update();
@@ -136,6 +137,8 @@ impl SiteDirectory {
                     self.sync().await.map_err(GatewayError::from)?;
                 }
                 _ = changes.changed() => {}
+                // A node of another cell does not know the people of the configured cell's groups.
+                _ = looks.tick(), if !is_at_home => if paths.cluster.reader.has_home() { return Ok(()) },
                 _ = sweeps.tick() => self.end_residencies()?,
             }
         }
