@@ -236,10 +236,9 @@ fn account_changes_that_wait_go_along_to_another_cluster() {
     let dir = from_sample("store-5.hex");
     let pending = |store: Store| {
         let people = store.site_people().unwrap().into_iter();
-        Vec::from_iter(people.map(|of| (of.person, of.changes)))
+        Vec::from_iter(people.filter(|of| !of.changes.is_empty()).map(|of| (of.person, of.changes)))
     };
-    let mut expected = pending(open(&dir).unwrap());
-    expected.retain(|(_, changes)| !changes.is_empty());
+    let expected = pending(open(&dir).unwrap());
     let moved = Store::open_for(dir.path(), Some("restored"), &Randomness::from_os()).unwrap();
     assert!(moved.site_people().unwrap().iter().all(|of| of.index == 0));
     assert_eq!(pending(moved), expected);

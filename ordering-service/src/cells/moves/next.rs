@@ -196,8 +196,9 @@ mod tests {
                 let owners = if stage == MoveStage::Leaving { &new } else { &old };
                 assert!((&voters & owners).len() * 2 >= voters.len(), "{stage:?} {voters:?}");
                 assert!(voters.contains(&me));
-                let membership =
-                    &membership(&[&Vec::from_iter(voters.clone())], &Vec::from_iter(all.clone()));
+                // Old nodes without a vote are removed as soon as the shard has changed its cell.
+                let members = &(&voters | owners) | &new;
+                let membership = &membership(&[&Vec::from_iter(voters.clone())], &Vec::from_iter(members));
                 match next(&View { me, stage, membership, targets: &targets, owners, responding: &all }) {
                     Step::SetVoters(ids) => voters = ids,
                     Step::HandOver(to) => me = to,

@@ -145,11 +145,15 @@ async fn a_site_delivers_its_backlog_to_a_restored_cell_without_the_authors() {
     let (cid, _cid) = world.running("cid", "eu").await;
     let room = Room::found(GroupKind::Demls, &cid, &[&ann]).await.unwrap();
     talk(&[&room]).await;
-    let backup = world.path("backup");
-    world.admin(lost, &["backup", "--to", &backup]).await;
 
     world.links.isolate(SHIP, Cut::Reset).unwrap();
     lost.service().kill().await.unwrap();
+    // From the disk, because a member who had read even a mark beyond the backup would resync, and lose the keys for the backlog.
+    let backup = world.path("backup");
+    cluster
+        .command(&["recover", "--from", lost.data_dir().to_str().unwrap(), "--to", &backup])
+        .await
+        .unwrap();
     room.say(&ann).await.unwrap();
     ann.update(&room.id).await.unwrap();
     room.say(&ann).await.unwrap();
