@@ -300,6 +300,7 @@ impl Gateway {
                     clock(),
                     parts.certificate_expiry,
                     site,
+                    parts.keeps_outdated_copies,
                 )));
                 start_relay(demls, &registry, local, mesh, &network, &drain, &mut tasks)?;
                 Some(registry)

@@ -54,6 +54,8 @@ pub(crate) const REPEATS: u32 = 12;
 pub(crate) const SPARED_COMMITS: u32 = 12;
 /// A participant keeps the answers to earlier invitations.
 pub(crate) const EARLIER_ANSWERS: u32 = 12;
+/// A member of a DeMLS group may resync while removals are owed.
+pub(crate) const RESYNCS_WHILE_OWED: u32 = 13;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

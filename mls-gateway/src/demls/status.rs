@@ -87,6 +87,7 @@ pub(crate) async fn watch(
     clock: SharedClock,
     certificate: Option<CertificateExpiry>,
     directory: Option<Arc<SiteDirectory>>,
+    is_restore_postponed: bool,
 ) {
     let mut ticks = ticker(STATUS_INTERVAL);
     let mut contacts =
@@ -144,6 +145,11 @@ pub(crate) async fn watch(
             if !site.unreachable_cells.is_empty() {
                 site.warnings.push(
                     "the link is up, but a cell is unreachable and its groups wait: see unreachable_cells in /status, and check that this site reaches the API address of every node",
+                );
+            }
+            if is_restore_postponed {
+                site.warnings.push(
+                    "this site reached no restored node when it started, and uses its former data: restart it while the link is up",
                 );
             }
             if site.warnings != warned.0 || warned.1.elapsed() >= SITE_STATUS_REPEAT {

@@ -42,6 +42,11 @@ pub trait ForkView: View {
         Ok(None)
     }
 
+    /// Whether a member may resync while removals are owed. The default is `false`, as before feature level 13.
+    fn admits_resyncs(&self) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
+
     /// The removals of a commit that is a candidate, or is in the report that is being applied. Called only if
     /// there are [`roles`](Self::roles). With `None`, the commit is overruled.
     fn lost_removals(&self, _commit: &EntryId) -> Result<Option<LostRemovals>, Self::Error> {

@@ -33,7 +33,9 @@ use super::{
     place::{PayloadRef, ReportedAt},
 };
 use crate::{
-    feature_level::{MEMBERSHIP, PERMITTED_REMOVALS, REFUTED_INVITATIONS, SITES, STALE_PROPOSALS},
+    feature_level::{
+        MEMBERSHIP, PERMITTED_REMOVALS, REFUTED_INVITATIONS, RESYNCS_WHILE_OWED, SITES, STALE_PROPOSALS,
+    },
     storage::error::StorageError,
 };
 
@@ -362,6 +364,10 @@ impl ForkView for ForkedGroup<'_, '_> {
     fn is_member(&self, leaf: &LeafId) -> Result<bool, StorageError> {
         let key = RowKey::Member { group: self.view.group, leaf: &leaf.0 };
         Ok(self.view.batch.get(&key)?.is_some())
+    }
+
+    fn admits_resyncs(&self) -> Result<bool, StorageError> {
+        Ok(self.view.batch.rules()? >= RESYNCS_WHILE_OWED)
     }
 
     /// Read from the GroupInfo, whose GroupContext a gateway has verified, so groups of older versions need no migration.

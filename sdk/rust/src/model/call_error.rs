@@ -123,6 +123,11 @@ impl CallError {
         self.facts.get(REMOVED_AT)?.parse().ok()
     }
 
+    /// The last entry that retention has deleted, if a read is refused for that.
+    pub(crate) fn pruned_up_to(&self) -> Option<u64> {
+        self.facts.get("oldest_seq")?.parse::<u64>().ok()?.checked_sub(1)
+    }
+
     fn describe(&self) -> String {
         match self.reason {
             Some(reason) => format!("{} ({})", self.message, short(reason)),

@@ -29,6 +29,9 @@ pub struct ForkRecord {
     /// Those that the log has recorded as `Late`, or may, until they are made again. At most one for each pair of members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) late_removals: Vec<Removal>,
+    /// This client has resynced, and the log has had nothing but resyncs since. So a removal may be owed for a branch that it has not read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) may_owe_unseen: bool,
     /// Number of the next message.
     pub(crate) next_message: u64,
     /// Arrival number of the newest undecided entry.

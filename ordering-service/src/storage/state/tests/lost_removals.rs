@@ -150,3 +150,26 @@ fn a_shard_with_older_nodes_decides_as_they_do() {
     report_removal(&mut machine, first, MAL, ANN, Detail::ByCommitter);
     assert!(is_owed(&machine));
 }
+
+#[test]
+fn only_the_resync_of_a_member_who_stays_may_precede_an_owed_removal() {
+    let level = crate::feature_level::RESYNCS_WHILE_OWED;
+    for case @ (level, author, removes, is_accepted) in [
+        (level, None, &[BOB][..], true),
+        (level - 1, None, &[BOB], false),
+        (level, None, &[], false),
+        (level, None, &[8], false),
+        (level, None, &[ANN, BOB], false),
+        (level, Some(ANN), &[BOB], false),
+    ] {
+        let (mut machine, first) = at_level(level);
+        submit(&mut machine, first, 0, roles(Rights::EVERYBODY), by(ANN));
+        report_removal(&mut machine, first, ANN, MAL, Detail::ByCommitter);
+        let head = machine.reader.head(b"forked").unwrap().unwrap();
+        let removes = removes.iter().copied().map(leaf).collect();
+        let facts = CommitFacts { author: author.map(leaf), removes, adds: vec![leaf(9)] };
+        let answer = submit(&mut machine, head.state_id, 1, a_commit("resync", &[]), facts);
+        assert_eq!(matches!(answer, Answer::Accepted(_)), is_accepted, "{case:?}");
+        assert_eq!(machine.reader.groups_that_owe(10).unwrap(), 1, "{case:?}");
+    }
+}

@@ -125,18 +125,22 @@ impl GroupDriver<'_> {
             while batch.len() < FOLLOW_BATCH_ENTRIES
                 && let Some(entry) = entries.next_if(|entry| batch.is_empty() || names(entry).is_empty())
             {
-                let bodies = match names(&entry) {
-                    [] => Vec::new(),
-                    ids => self.bodies(ids).await?,
-                };
-                let owed_leaves = owed_leaves(&entry);
-                let accepted_ms = entry.accepted_ms;
-                batch.push(Followed { entry: log_entry(entry, bodies)?, owed_leaves, accepted_ms });
+                batch.push(self.with_bodies(entry).await?);
             }
             self.apply_batch(&batch)?;
             self.limit_invitation(Retries::Never).await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn with_bodies(&self, entry: pb::Entry) -> Result<Followed, Error> {
+        let bodies = match names(&entry) {
+            [] => Vec::new(),
+            ids => self.bodies(ids).await?,
+        };
+        let owed_leaves = owed_leaves(&entry);
+        let accepted_ms = entry.accepted_ms;
+        Ok(Followed { entry: log_entry(entry, bodies)?, owed_leaves, accepted_ms })
     }
 
     fn apply_batch(&self, batch: &[Followed]) -> Result<(), Error> {

@@ -17,6 +17,7 @@ mod messages;
 mod new_devices;
 mod prepare;
 mod provenance;
+mod replaced_log;
 mod resync;
 mod revoked;
 mod roles;

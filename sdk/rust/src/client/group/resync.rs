@@ -113,6 +113,9 @@ impl GroupDriver<'_> {
                 work.record.has_new_leaf = false;
                 if matches!(work.record.status, Status::Left(_)) {
                     work.close_intents();
+                    if let Work::Branching(work) = work {
+                        work.forget_states()?;
+                    }
                 }
                 Ok(())
             })?;
@@ -294,6 +297,7 @@ impl GroupDriver<'_> {
         inviter: Option<MemberId>,
     ) -> Result<(), Error> {
         let (head, external) = self.newest_state(reason).await?;
+        Box::pin(self.read_replaced_log(external.seq)).await?;
         let known = self.record().ok();
         let is_first_try = known.as_ref().is_none_or(|known| known.status != Status::Joining);
         let is_voided = known.as_ref().is_some_and(|known| head.void_seq > known.seq);

@@ -41,7 +41,7 @@ pub(crate) fn create<'a>(
     let group_info = encode(&first.group_info(crypto, me.signer(), true)?)?;
     let epoch = first.mls().epoch().as_u64();
     let (state, record) = first_record(&group, GroupKind::Demls, policy, epoch, group_info);
-    let mut work = begin(db, crypto, group, record, None)?;
+    let mut work = begin(db, crypto, group, record, None, None)?;
     work.store(StateChange::new().put(state, Some(NOWHERE), first.state()?))?;
     Ok((state, work))
 }

@@ -178,10 +178,12 @@ fn committed(
 
 /// The state after an own external commit is held already; that of one that was not first will never be.
 fn external(work: &mut BranchWork<'_>, state: StateId) -> Result<Taken, Error> {
-    if work.states.contains(&state) {
+    if work.nodes.get(&state).is_some_and(|node| node.is_own && !node.processed)
+        && work.states.contains(&state)
+    {
         return Ok(Taken::Held);
     }
-    work.forget_states()?;
+    work.retire_states(work.record.seq + 2)?;
     Ok(Taken::NotEntitled)
 }
 
@@ -211,6 +213,7 @@ fn stand_at_head(
     let authenticator = authenticator(opened.mls());
     if joining {
         let members = Roster::of(opened.mls());
+        work.note_unseen_departures(&members, at.epoch)?;
         work.finish_resync(seq, &members);
         work.remove_former_leaves(&members, me);
     }
@@ -244,6 +247,7 @@ fn said(
     me: &ClientId,
 ) -> Result<(), Error> {
     let id = entry_id(&entry.state_id, content);
+    work.fork.may_owe_unseen &= work.record.status == Status::Joining;
     let made = Made {
         id,
         parent: entry.state_id,
@@ -267,7 +271,8 @@ fn decide(
 ) -> Result<(), Error> {
     let (known, name) = (work.node(&made.id)?, work.shown_name());
     let processed = known.as_ref().is_some_and(|node| node.processed)
-        || (!matches!(work.record.status, Status::Joining) && work.take_message(made, message, me)?);
+        || ((work.record.status != Status::Joining || work.states.contains(&made.parent))
+            && work.take_message(made, message, me)?);
     let node = known.unwrap_or_else(|| made.node(me));
     work.put_node(KnownEntry { processed, verdict: Some(verdict), ..node })?;
     branch_entries::forget_body(work.db, &work.group, &made.id)?;
@@ -347,8 +352,7 @@ fn lost(
     };
     match &body.content {
         Content::Commit(commit) => {
-            let joining = work.record.status == Status::Joining;
-            let taken = match joining {
+            let taken = match work.record.status == Status::Joining && !work.states.contains(&made.parent) {
                 true => Taken::NotEntitled,
                 false => work.take_commit(&made, &commit.message)?,
             };
@@ -431,14 +435,10 @@ impl BranchWork<'_> {
             self.fork.stable = self.fork.stable.max(position);
             return Ok(());
         };
-        let dead = |state: &StateId| {
-            let verdict = self.nodes.get(state).and_then(|node| node.verdict);
-            verdict.is_some_and(|verdict| verdict.dead && verdict.seq <= position)
-        };
         let gone: BTreeSet<_> = self
             .states
             .ids()
-            .filter(|state| self.line(state).any(|at| dead(&at)))
+            .filter(|state| self.lost_by(state).any(|seq| seq <= position))
             .chain(
                 self.states
                     .ids()

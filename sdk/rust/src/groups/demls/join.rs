@@ -20,7 +20,10 @@ use crate::{
         join_config,
         provider::Provider,
     },
-    store::{BranchWelcome, GroupRecord, Position, Resolution, Status, branch_entries::KnownEntry},
+    store::{
+        BranchWelcome, GroupRecord, Position, Resolution, Status,
+        branch_entries::{self, KnownEntry},
+    },
 };
 
 /// Joins by a Welcome. `provider` holds the identity's values: the KeyPackage that the Welcome uses is taken out of them.
@@ -61,7 +64,11 @@ pub(crate) fn join_welcome<'a>(
                 at
             };
             let record = GroupRecord::new(Status::Active, invitation.kind, policy, at);
-            let mut work = begin(db, crypto, invitation.group, record, old)?;
+            let mut work =
+                begin(db, crypto, invitation.group, record, old, (!provisional).then_some(invitation.seq))?;
+            // A restore brings back Welcomes that were used.
+            work.nodes.remove(&state);
+            branch_entries::forget(db, &work.group, &state.into())?;
             if let Some(fork) = invitation.fork_point {
                 work.put_node(KnownEntry {
                     processed: false,
@@ -164,7 +171,9 @@ pub(crate) fn join_external<'a>(
     let group_info = encode(&join.next.group_info(crypto, me.signer(), true)?)?;
     let (state, record) = external.record(join.message, group_info);
     let old = BranchWork::load(db, crypto, &external.group)?;
-    let mut work = begin(db, crypto, external.group, record, old)?;
+    let mut work = begin(db, crypto, external.group, record, old, Some(external.seq + 1))?;
+    work.fork.may_owe_unseen = true;
+    work.make_room(&external.state)?;
     work.put_node(canonical_state(external.state, NOWHERE, external.epoch, external.seq))?;
     // Or a `Stable` entry in front of the commit would delete its state, as one that comes from nowhere.
     let own = canonical_state(state, external.state, external.epoch + 1, 0);

@@ -7,6 +7,7 @@ mod branch;
 mod commit;
 mod create;
 mod follow;
+mod former;
 mod history;
 mod join;
 mod late_removals;

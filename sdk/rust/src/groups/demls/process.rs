@@ -136,6 +136,7 @@ impl BranchWork<'_> {
         if let Some(by) = committer.filter(|_| !made.is_final()) {
             self.note_additions(state, &by, &before, merged.next.mls());
         }
+        self.fork.may_owe_unseen &= is_external || !made.is_final();
         self.owes_name |= is_external && !matches!(made.place, Place::Side { .. });
         if removes {
             self.cancel_adds(&before, merged.next.mls(), made.is_final());
@@ -147,6 +148,7 @@ impl BranchWork<'_> {
     fn settle(&mut self, made: &Made<'_>) -> Result<(), Error> {
         let state = made.id.as_state();
         let (mut parent, mut next) = (self.read(&made.parent)?, self.read(&state)?);
+        self.fork.may_owe_unseen &= !made.is_final();
         match made.is_final() {
             true => parent.settle(self.crypto, &mut next)?,
             false => parent.settle_provisionally(self.crypto, &mut next)?,
@@ -232,6 +234,8 @@ impl BranchWork<'_> {
                 Err(DemlsError::Store(error)) => return Err(DemlsError::from(error).into()),
                 // A proposal that cannot be processed can be in no valid commit either.
                 Err(_) if !is_application => {}
+                // It was read before this client got a new leaf.
+                Err(_) if made.first_entry() == made.id && self.has_message(made)? => {}
                 // It may be too far ahead of what its sender has said before. The log brings all of that, and then this one again.
                 Err(_) if matches!(made.place, Place::Branch { .. }) => return Ok(false),
                 Err(error) => {

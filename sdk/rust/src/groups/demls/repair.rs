@@ -55,7 +55,7 @@ impl BranchWork<'_> {
         let dead = self.nodes.values().filter(|node| node.verdict.is_some_and(|verdict| verdict.dead));
         let (read, unread): (Vec<_>, Vec<_>) = dead.partition(|node| node.processed || node.is_own);
         let read: BTreeSet<_> = read.into_iter().map(|node| node.id).collect();
-        let all_read = unread.is_empty();
+        let all_read = unread.is_empty() && !self.fork.may_owe_unseen;
         let before = &self.fork.owed;
         let founded = |owed: &OwedRemoval| {
             !all_read

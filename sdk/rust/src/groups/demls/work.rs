@@ -68,12 +68,14 @@ impl DerefMut for BranchWork<'_> {
 }
 
 /// A group that this client has no state of. `old` is what it had before; messages and what waits to be sent are kept.
+/// With `new_leaf_seq`, so are its [former](super::former) states.
 pub(crate) fn begin<'a>(
     db: &'a Connection,
     crypto: &'a RustCrypto,
     group: GroupId,
     record: GroupRecord,
     old: Option<BranchWork<'a>>,
+    new_leaf_seq: Option<u64>,
 ) -> Result<BranchWork<'a>, Error> {
     let states = BranchStates::open(&SqliteRecords::new(db), mls_group_id(&group)).map_err(damaged)?;
     let fork = ForkRecord::new(old.as_ref().map(|old| &old.fork));
@@ -87,11 +89,14 @@ pub(crate) fn begin<'a>(
         base.settled = history::settle_unseen(db, &base.group, seq, rank, was_member)?;
         base.abandon_provisional_names();
     }
-    let (record_before, outbox_before) =
-        old.map(|old| (old.record_before, old.outbox_before)).unwrap_or_default();
-    let (nodes, last) = (BTreeMap::new(), Cell::default());
+    let (record_before, outbox_before, nodes) =
+        old.map(|old| (old.record_before, old.outbox_before, old.nodes)).unwrap_or_default();
+    let last = Cell::default();
     let mut work = BranchWork { base, fork, nodes, states, last, outbox_before, record_before, db, crypto };
-    work.forget_states()?;
+    match new_leaf_seq {
+        Some(seq) => work.retire_states(seq)?,
+        None => work.forget_states()?,
+    }
     Ok(work)
 }
 
@@ -256,8 +261,13 @@ impl<'a> BranchWork<'a> {
 
     /// The log says that the state, or one it comes from, has lost.
     pub(super) fn is_dead(&self, state: &StateId) -> bool {
-        self.line(state)
-            .any(|at| self.nodes.get(&at).and_then(|node| node.verdict).is_some_and(|verdict| verdict.dead))
+        self.lost_by(state).next().is_some()
+    }
+
+    /// The entries that have put the state or its ancestors aside. Ancestors of a state of the log do not count: they may be former states.
+    pub(super) fn lost_by(&self, state: &StateId) -> impl Iterator<Item = u64> + '_ {
+        let verdicts = self.line(state).filter_map(|at| self.nodes.get(&at)?.verdict);
+        verdicts.take_while(|verdict| verdict.dead).map(|verdict| verdict.seq)
     }
 
     /// The state that an active member acts in; a typed error for everybody else.
@@ -302,11 +312,14 @@ impl<'a> BranchWork<'a> {
             self.note_failed(own, &Unsent::NotMember);
         }
         self.fork.owed.clear();
-        self.forget_states()
+        match self.record.moves_to_new_leaf() {
+            true => self.retire_states(self.record.seq + 1),
+            false => self.forget_states(),
+        }
     }
 
     /// Deletes all states, and what is known of the commits between them.
-    pub(super) fn forget_states(&mut self) -> Result<(), Error> {
+    pub(crate) fn forget_states(&mut self) -> Result<(), Error> {
         let all: Vec<_> = self.states.ids().collect();
         self.store(all.into_iter().fold(StateChange::new(), StateChange::delete))?;
         branch_entries::forget_all(self.db, &self.group)?;

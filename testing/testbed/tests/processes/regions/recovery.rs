@@ -143,17 +143,18 @@ async fn a_site_delivers_its_backlog_to_a_restored_cell_without_the_authors() {
     let (cluster, main, lost) = (&world.cluster, world.cluster.node(1), &world.eu.nodes[0]);
     let (ann, of_ann) = world.running("ann", SHIP).await;
     let (cid, _cid) = world.running("cid", "eu").await;
-    let room = Room::found(GroupKind::Demls, &cid, &[&ann]).await.unwrap();
+    let (dan, of_dan) = world.running("dan", "eu").await;
+    let room = Room::found(GroupKind::Demls, &cid, &[&ann, &dan]).await.unwrap();
     talk(&[&room]).await;
 
     world.links.isolate(SHIP, Cut::Reset).unwrap();
-    lost.service().kill().await.unwrap();
-    // From the disk, because a member who had read even a mark beyond the backup would resync, and lose the keys for the backlog.
     let backup = world.path("backup");
-    cluster
-        .command(&["recover", "--from", lost.data_dir().to_str().unwrap(), "--to", &backup])
-        .await
-        .unwrap();
+    world.admin(lost, &["backup", "--to", &backup]).await;
+    // The restore loses this message, so those who have read it get new leaves: Cid before the backlog arrives, and Dan after it.
+    room.say(&cid).await.unwrap();
+    dan.sync(&room.id).await.unwrap();
+    of_dan.stop().await;
+    lost.service().kill().await.unwrap();
     room.say(&ann).await.unwrap();
     ann.update(&room.id).await.unwrap();
     room.say(&ann).await.unwrap();
@@ -182,7 +183,9 @@ async fn a_site_delivers_its_backlog_to_a_restored_cell_without_the_authors() {
     room.say(&ann).await.unwrap();
     cluster.heal();
     restart(SHIP).await;
-    until("the backlog to be read ashore", async || cid.page(&room.id, None, 10).unwrap().len() == 5).await;
+    until("the backlog to be read ashore", async || cid.page(&room.id, None, 10).unwrap().len() == 7).await;
+    dan.sync(&room.id).await.unwrap();
+    assert_eq!(dan.page(&room.id, None, 10).unwrap().len(), 7);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -38,7 +38,7 @@ pub(crate) struct Base {
     pub(crate) notices: Vec<Notice>,
     pub(crate) new_leaves: Vec<model::MemberKey>,
     /// Entries that this operation has applied, and when they were accepted.
-    pub(super) times: Vec<(u64, u64)>,
+    pub(crate) times: Vec<(u64, u64)>,
     /// The admins' devices after some of these entries.
     pub(crate) admins: Vec<(u64, Vec<Vec<u8>>)>,
     /// New items for members and names, each with the entry that it follows.

@@ -125,7 +125,11 @@ impl<'a> Work<'a> {
             // Anybody can make a Welcome from a published KeyPackage, and this one replaces a state that was held.
             let vouched = work.look(|mls| known.members.vouches_for_state(mls).then(|| Roster::of(mls)))?;
             work.record.resync = Some(known);
-            work.finish_resync(seq, &vouched.ok_or_else(Error::foreign_state)?);
+            let members = vouched.ok_or_else(Error::foreign_state)?;
+            if let Work::Branching(work) = &work {
+                work.note_unseen_departures(&members, work.record.joined_epoch)?;
+            }
+            work.finish_resync(seq, &members);
         }
         work.record.provenance = provenance.or(work.record.provenance.take());
         let is_by_own_device = shows_leaves
