@@ -217,9 +217,9 @@ impl ForkRecord {
     }
 
     /// Keeps the removals of such members that these commits made beyond the commits themselves.
-    pub(crate) fn keep_late_removals(&mut self, commits: &[EntryId], is_meant: impl Fn(&[u8]) -> bool) {
+    pub(crate) fn keep_late_removals(&mut self, commits: &[EntryId], is_meant: impl Fn(&Removal) -> bool) {
         let made = self.removals.iter().filter(|r| !r.is_undone && commits.contains(&EntryId(r.commit)));
-        for removal in made.filter(|r| is_meant(&r.member.0)) {
+        for removal in made.filter(|r| is_meant(r)) {
             if !self
                 .late_removals
                 .iter()

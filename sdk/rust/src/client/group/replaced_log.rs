@@ -7,14 +7,19 @@ use super::{GroupDriver, unseen_removal::Log};
 use crate::{error::Error, limits::READ_PAGE_ENTRIES, store::Status};
 
 impl GroupDriver<'_> {
-    /// If the log was replaced, reads what the held states can decrypt, up to the entry `last`.
-    pub(super) async fn read_replaced_log(&self, last: u64) -> Result<(), Error> {
-        let record =
-            self.record().ok().filter(|record| record.may_branch() && record.status == Status::Active);
-        let Some(record) = record else { return Ok(()) };
-        if self.compare_log(&record).await? != Log::Replaced {
-            return Ok(());
+    /// Returns whether this member's log was replaced. In a DeMLS group, it then reads what the held states can decrypt, up to the entry `last`.
+    pub(super) async fn read_replaced_log(&self, last: u64) -> Result<bool, Error> {
+        let Some(record) = self.record().ok().filter(|record| record.status == Status::Active) else {
+            return Ok(false);
+        };
+        let is_replaced = self.compare_log(&record).await? == Log::Replaced;
+        if is_replaced && record.may_branch() {
+            self.read_in_held_states(last).await?;
         }
+        Ok(is_replaced)
+    }
+
+    async fn read_in_held_states(&self, last: u64) -> Result<(), Error> {
         let Some(oldest) = self.with_branches(|work| Ok(work.oldest_readable_seq()))? else { return Ok(()) };
         let (mut seq, mut head) = (oldest.saturating_sub(1), None::<StateId>);
         while seq < last {

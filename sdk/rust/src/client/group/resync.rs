@@ -264,8 +264,6 @@ impl GroupDriver<'_> {
     /// head is returned too.
     pub(super) async fn newest_state(&self, reason: ExternalJoinReason) -> Result<(Head, External), Error> {
         let broken = |e: HashLengthError| Error::Protocol(e.to_string());
-        let request = GetHeadRequest { group_id: self.group.to_bytes(), linearizable: true };
-        let newest = self.retry(|| self.transport().get_head(request.clone())).await?;
         let group_id = self.group.to_bytes();
         // The sender of an unusable Welcome can also withhold the GroupInfo, and must not delay other
         // invitations.
@@ -275,6 +273,12 @@ impl GroupDriver<'_> {
         let answer =
             self.retry_unless(|| self.transport().get_group_info(group_id.clone()), is_withheld).await?;
         let head = answer.head.ok_or_else(|| Error::Protocol("a GroupInfo without a head".into()))?;
+        let newest = if head.provenance.is_some() {
+            head.clone()
+        } else {
+            let request = GetHeadRequest { group_id, linearizable: true };
+            self.retry(|| self.transport().get_head(request.clone())).await?
+        };
         let external = External {
             group: self.group.clone(),
             kind: wire::kind(head.kind)?,
@@ -297,12 +301,14 @@ impl GroupDriver<'_> {
         inviter: Option<MemberId>,
     ) -> Result<(), Error> {
         let (head, external) = self.newest_state(reason).await?;
-        Box::pin(self.read_replaced_log(external.seq)).await?;
+        let is_replaced = Box::pin(self.read_replaced_log(external.seq)).await?;
         let known = self.record().ok();
         let is_first_try = known.as_ref().is_none_or(|known| known.status != Status::Joining);
         let is_voided = known.as_ref().is_some_and(|known| head.void_seq > known.seq);
-        let restored = known.filter(|known| !is_voided && (head.epoch < known.epoch || head.seq < known.seq));
-        let repairs = restored.map(|known| self.repairs_after_restore(&known, &external)).transpose()?;
+        let is_ahead = known.as_ref().is_some_and(|known| head.epoch < known.epoch || head.seq < known.seq);
+        let restored = known.filter(|_| !is_voided && (is_ahead || is_replaced));
+        let repairs =
+            restored.map(|known| self.repairs_after_restore(&known, &external, is_ahead)).transpose()?;
         self.begin(|db, crypto| {
             let private = self.options().private_handshakes;
             let (_, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
@@ -330,16 +336,20 @@ impl GroupDriver<'_> {
         Ok(())
     }
 
-    /// The log is older than this client's state, as after a restore from a backup. Members whose removal it
-    /// has lost are removed again. The others are also ahead of it, and get new leaves so that they can read
-    /// messages before they resync.
-    fn repairs_after_restore(&self, known: &GroupRecord, external: &External) -> Result<Vec<Action>, Error> {
+    /// The log was restored from a backup. Members whose removal it has lost are removed again. If this client
+    /// `is_ahead` of it, so are the others, and they get new leaves to read messages before they resync.
+    fn repairs_after_restore(
+        &self,
+        known: &GroupRecord,
+        external: &External,
+        is_ahead: bool,
+    ) -> Result<Vec<Action>, Error> {
         let tree = external.read()?.tree;
         let members: BTreeSet<_> = tree.leaves().map(|leaf| client_id_of(leaf.credential())).collect();
         let others = members.into_iter().filter(|id| *id != self.client_id().as_bytes());
         let (removed, mut stay): (Vec<_>, Vec<_>) =
             others.partition(|id| known.former_members.iter().any(|key| key.member == *id));
-        stay.truncate(MAX_INTENT_MEMBERS.saturating_sub(removed.len()) / 2);
+        stay.truncate(if is_ahead { MAX_INTENT_MEMBERS.saturating_sub(removed.len()) / 2 } else { 0 });
         let device = |id: &[u8]| Target::Device(MemberId(id.into()));
         let removals = removed.into_iter().map(|id| Action::Remove(device(id)));
         Ok(removals.chain(stay.into_iter().map(|id| Action::invite(device(id), true))).collect())

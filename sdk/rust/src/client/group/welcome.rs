@@ -243,7 +243,9 @@ impl GroupDriver<'_> {
         if welcome.seq == 0 && self.account().has_blocked(&entry.author.0)? {
             return Ok(false);
         }
-        Box::pin(self.read_replaced_log(welcome.seq)).await?;
+        if kind == GroupKind::Demls && welcome.seq > 0 {
+            Box::pin(self.read_replaced_log(welcome.seq)).await?;
+        }
         // The inviter can have the head withheld, by removing this client again.
         let provenance = head.as_ref().map_or(Some(Provenance::unverified(None)), wire::provenance);
         let policy = head.map_or_else(Policy::default, |head| wire::policy(head.policy));

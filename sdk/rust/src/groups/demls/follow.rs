@@ -63,6 +63,8 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
         Item::Mark(Mark::Side { ids, .. }) => {
             put_aside(work, entry, ids, recorded, me)?;
             work.owe(&followed.owed_leaves)?;
+            let unowed = work.unowed_removals(ids)?;
+            work.note_late_removals(ids, |removal| unowed.contains(removal))?;
             work.note_lost_additions(ids, me)?;
         }
         Item::Mark(Mark::Late { ids }) => {

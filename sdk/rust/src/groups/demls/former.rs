@@ -6,7 +6,7 @@
 use group_log::{
     ClientId, Content, StateId,
     flags::Flags,
-    fork::{BranchEntry, CommitFacts, Item},
+    fork::{BranchEntry, CommitFacts, Item, Mark},
 };
 
 use super::{
@@ -52,7 +52,11 @@ impl BranchWork<'_> {
 
     /// The entry after which the log can have messages for the held states.
     pub(crate) fn oldest_readable_seq(&self) -> Option<u64> {
-        self.states.ids().filter_map(|state| Some(self.nodes.get(&state)?.verdict?.seq)).min()
+        self.states
+            .ids()
+            .filter_map(|state| Some(self.nodes.get(&state)?.verdict?.seq))
+            .filter(|seq| *seq > 0)
+            .min()
     }
 
     /// Reads an entry of a log that has replaced this client's, as far as the held states can. `head` is that log's state before the entry.
@@ -75,11 +79,32 @@ impl BranchWork<'_> {
         let (seq, times) = (self.record.seq, self.times.len());
         self.times.extend((followed.accepted_ms > 0).then_some((seq, followed.accepted_ms)));
         canonical.iter().chain(&entry.bodies).try_for_each(|body| self.read_aside(body, me))?;
+        match &entry.item {
+            Item::Content(Content::Commit(_)) => self.note_replacing_commit(head, entry.state_id)?,
+            Item::Mark(Mark::Side { ids, .. } | Mark::Late { ids }) if followed.owed_leaves.is_empty() => {
+                let unowed = self.unowed_removals(ids)?;
+                self.fork.keep_late_removals(ids, |removal| unowed.contains(removal));
+            }
+            _ => {}
+        }
         // The time is not that of this client's entry `seq`.
         self.times.truncate(times);
         // The two logs begin alike, and the keys of those messages are used up.
         self.events.retain(|event| !matches!(event, EventKind::MessageUnreadable { .. }));
         Ok(())
+    }
+
+    /// What a member writes after its removal from that log does not count.
+    fn note_replacing_commit(&mut self, before: StateId, after: StateId) -> Result<(), Error> {
+        let is_new = |node: &KnownEntry| node.verdict.is_none_or(|verdict| verdict.dead);
+        let Some(node) = self.nodes.get(&after).cloned().filter(is_new) else { return Ok(()) };
+        if let Some((before, after)) = self.roster(Some(before))?.zip(self.roster(Some(after))?) {
+            let gone = Vec::from_iter(before.ids().difference(&after.ids()).copied());
+            changes::note_departures(self.db, &self.group, &gone, node.epoch)?;
+            self.fork.late_removals.retain(|late| !gone.contains(&&late.member.0[..]));
+        }
+        // It has no position in the log that this client follows.
+        self.put_node(KnownEntry { verdict: Some(Verdict { seq: 0, dead: false }), ..node })
     }
 
     fn read_aside(&mut self, body: &BranchEntry, me: &ClientId) -> Result<(), Error> {

@@ -1,6 +1,6 @@
 //! Messages in the history: each once, however often it was sent, and in the place that the log gives it.
 
-use group_log::{ClientId, Content, EntryId, flags, person::person_of};
+use group_log::{ClientId, Content, EntryId, StateId, flags, person::person_of};
 
 use super::{process::Made, work::BranchWork};
 use crate::{
@@ -189,16 +189,25 @@ impl BranchWork<'_> {
     /// Whether the log has placed a message behind its sender's removal. Somebody who was added on the message's branch is no member of
     /// the log's state either, but was not removed.
     fn is_void(&self, made: &Made<'_>) -> Result<bool, Error> {
-        let Some(author) = self.late_author(made) else { return Ok(false) };
-        let Some(removed_in) = changes::departure(self.db, &self.group, author.as_bytes())? else {
+        let aside = made.author.filter(|_| matches!(made.place, Place::Side { .. }));
+        aside
+            .or(self.late_author(made))
+            .map_or(Ok(false), |author| self.was_removed_since(author.as_bytes(), &made.parent))
+    }
+
+    /// Whether the log has removed a member after `state`, or after the state at which its branch begins.
+    pub(super) fn was_removed_since(&self, member: &[u8], state: &StateId) -> Result<bool, Error> {
+        let Some(removed_in) = changes::departure(self.db, &self.group, member)? else {
             return Ok(false);
         };
         let is_in_log = |node: &&KnownEntry| node.verdict.is_some_and(|verdict| !verdict.dead);
-        let fork = self.line(&made.parent).find_map(|state| self.nodes.get(&state).filter(is_in_log));
-        let is_out = |head: Roster| !head.ids().contains(author.as_bytes());
+        let fork = self.line(state).find_map(|state| self.nodes.get(&state).filter(is_in_log));
+        let is_out = |head: Roster| !head.ids().contains(member);
         match fork {
             // A new invitation since then changes nothing: the sender has read its removal, and shows the message as failed.
             Some(fork) => Ok(fork.epoch < removed_in),
+            // It is not known where the branch of a former state begins.
+            None if self.nodes.get(state).is_some_and(|node| node.epoch < removed_in) => Ok(true),
             None => Ok(self.roster(Some(self.record.state_id()))?.is_some_and(is_out)),
         }
     }

@@ -10,7 +10,7 @@ use crate::{
     groups::common::roles,
     intents::Removals,
     model::{Intent, MemberId, Roster},
-    store::Status,
+    store::{Removal, Status},
 };
 
 /// What this client has to do about late removals before it sends, and whom they name. If the roles do not let it remove them, it waits for
@@ -41,7 +41,7 @@ impl BranchWork<'_> {
     pub(super) fn note_late_removals(
         &mut self,
         ids: &[EntryId],
-        is_meant: impl Fn(&[u8]) -> bool,
+        is_meant: impl Fn(&Removal) -> bool,
     ) -> Result<(), Error> {
         self.fork.keep_late_removals(ids, is_meant);
         let head = self.record.state_id();
@@ -50,6 +50,23 @@ impl BranchWork<'_> {
             self.forget_late_removals(opened.mls());
         }
         Ok(())
+    }
+
+    /// The removals in these lost commits that the cluster does not enforce although they stand. It compares leaves, and either member may
+    /// have got a new one, as all do after a restore.
+    pub(super) fn unowed_removals(&self, ids: &[EntryId]) -> Result<Vec<Removal>, Error> {
+        let mut unowed = Vec::new();
+        for removal in self.fork.removals.iter().filter(|removal| ids.contains(&EntryId(removal.commit))) {
+            let Some(node) = self.nodes.get(&StateId(removal.commit)) else { continue };
+            if !self.record.has_unverified_leaves()
+                && !self.fork.owed.iter().any(|owed| owed.member == removal.member)
+                && !self.was_removed_since(&removal.by.0, &node.parent)?
+                && !self.was_removed_since(&removal.member.0, &node.parent)?
+            {
+                unowed.push(removal.clone());
+            }
+        }
+        Ok(unowed)
     }
 
     /// This client has left the branch that ends in `from`. The log does not have it yet, and may record it as late.

@@ -51,7 +51,7 @@ impl BranchWork<'_> {
             return Ok(());
         }
         // The cluster enforces only the removal of a leaf that the branch began with. The other side may have invited the same client.
-        self.note_late_removals(ids, |member| lost.iter().any(|of| of.invitee.member == member))?;
+        self.note_late_removals(ids, |removal| lost.iter().any(|of| of.invitee.member == removal.member.0))?;
         let head = self.roster(Some(self.record.state_id()))?.unwrap_or_default();
         for addition in lost.into_iter().filter(|of| ids.contains(&EntryId(of.commit))) {
             let (member, is_own) = (addition.invitee.member.clone(), addition.by.member == me.as_bytes());

@@ -205,6 +205,14 @@ impl BranchWork<'_> {
             if !self.states.contains(&made.parent) {
                 return Ok(false);
             }
+            // It may have been read before this client got a new leaf.
+            if is_application
+                && made.parent != self.record.state_id()
+                && made.first_entry() == made.id
+                && self.has_message(made)?
+            {
+                return Ok(true);
+            }
             let mut parent = self.open(&made.parent)?;
             match processed(self, &mut parent, message) {
                 Ok(Processed::Application { credential, content, .. }) if is_application => {
@@ -234,8 +242,6 @@ impl BranchWork<'_> {
                 Err(DemlsError::Store(error)) => return Err(DemlsError::from(error).into()),
                 // A proposal that cannot be processed can be in no valid commit either.
                 Err(_) if !is_application => {}
-                // It was read before this client got a new leaf.
-                Err(_) if made.first_entry() == made.id && self.has_message(made)? => {}
                 // It may be too far ahead of what its sender has said before. The log brings all of that, and then this one again.
                 Err(_) if matches!(made.place, Place::Branch { .. }) => return Ok(false),
                 Err(error) => {

@@ -78,7 +78,10 @@ pub(crate) fn begin<'a>(
     new_leaf_seq: Option<u64>,
 ) -> Result<BranchWork<'a>, Error> {
     let states = BranchStates::open(&SqliteRecords::new(db), mls_group_id(&group)).map_err(damaged)?;
-    let fork = ForkRecord::new(old.as_ref().map(|old| &old.fork));
+    let mut fork = ForkRecord::new(old.as_ref().map(|old| &old.fork));
+    if let Some(old) = old.as_ref().filter(|old| new_leaf_seq.is_some() && !old.record.has_ended()) {
+        (fork.removals, fork.late_removals) = (old.fork.removals.clone(), old.fork.late_removals.clone());
+    }
     let mut base = Base::begin(group, record, old.as_deref());
     // After a Welcome from a branch the log is read from its beginning, so nothing is skipped.
     if let Some(old) =
