@@ -1,6 +1,7 @@
 //! Heartbeats on quiet streams. Proxies that terminate HTTP cut a response that carries nothing for a minute, whatever pings pass.
 //!
 //! A heartbeat is an empty protobuf message: a response without an event, which clients skip like an event of a later version.
+//! When one stream needs a heartbeat, all streams of its connection send one, so that they wake a radio together.
 
 use std::{
     pin::Pin,
@@ -9,15 +10,28 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, Either};
+use futures::{
+    StreamExt,
+    future::{BoxFuture, Either},
+};
 use http::{HeaderValue, Request, Response};
 use hyper::body::{Body as HttpBody, Frame};
-use tokio::time::{Instant, Sleep, sleep};
+use service_kit::keepalive::IDLE_INTERVAL;
+use tokio::{
+    sync::watch,
+    time::{Instant, Sleep, sleep},
+};
+use tokio_stream::wrappers::WatchStream;
 use tonic::{Status, body::Body};
 use tower::{Layer, Service};
 
-/// Below the shortest idle timeout of common load balancers, which is 30 seconds.
-pub const HEARTBEAT_SECONDS: u32 = 20;
+use crate::admission::Connection;
+
+/// The default of `--heartbeat-seconds`.
+pub const HEARTBEAT_SECONDS: u32 = IDLE_INTERVAL.as_secs() as u32;
+
+/// Tells the streams of one connection to send a heartbeat.
+pub(crate) type Beats = watch::Sender<()>;
 
 /// Streams that wait for events. `SubmitStream` is not among them: its callers may take each response for the answer to a request, and a
 /// quiet one that is cut has nothing under way.
@@ -70,6 +84,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let is_stream = STREAMS.contains(&request.uri().path());
+        let beats = request.extensions().get::<Connection>().filter(|_| is_stream).map(|of| of.beats.clone());
         let (responding, interval) = (self.inner.call(request), self.interval);
         if !is_stream {
             return Either::Left(responding);
@@ -82,7 +97,7 @@ where
             if interval.is_zero() || response.body().is_end_stream() {
                 return Ok(response);
             }
-            Ok(response.map(|body| Body::new(Beating::new(body, interval))))
+            Ok(response.map(|body| Body::new(Beating::new(body, interval, beats.unwrap_or_default()))))
         }))
     }
 }
@@ -92,13 +107,16 @@ struct Beating {
     body: Body,
     interval: Duration,
     last_sent: Instant,
+    beats: Beats,
+    due: WatchStream<()>,
     /// Not moved at every message: when it fires early, it is set again.
     timer: Pin<Box<Sleep>>,
 }
 
 impl Beating {
-    fn new(body: Body, interval: Duration) -> Self {
-        Self { body, interval, last_sent: Instant::now(), timer: Box::pin(sleep(interval)) }
+    fn new(body: Body, interval: Duration, beats: Beats) -> Self {
+        let due = WatchStream::from_changes(beats.subscribe());
+        Self { body, interval, beats, due, last_sent: Instant::now(), timer: Box::pin(sleep(interval)) }
     }
 }
 
@@ -114,15 +132,17 @@ impl HttpBody for Beating {
             self.last_sent = Instant::now();
             return Poll::Ready(frame);
         }
-        loop {
+        while self.due.poll_next_unpin(context).is_pending() {
             ready!(self.timer.as_mut().poll(context));
-            let (now, due) = (Instant::now(), self.last_sent + self.interval);
-            if due <= now {
-                self.last_sent = now;
-                return Poll::Ready(Some(Ok(Frame::data(EMPTY_MESSAGE))));
+            let due = self.last_sent + self.interval;
+            if due <= Instant::now() {
+                self.beats.send_replace(());
+            } else {
+                self.timer.as_mut().reset(due);
             }
-            self.timer.as_mut().reset(due);
         }
+        self.last_sent = Instant::now();
+        Poll::Ready(Some(Ok(Frame::data(EMPTY_MESSAGE))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -134,7 +154,7 @@ impl HttpBody for Beating {
 mod tests {
     use std::convert::Infallible;
 
-    use futures::{StreamExt, stream};
+    use futures::stream;
     use http_body_util::{BodyExt, StreamBody};
     use tower::{ServiceExt, service_fn};
 
@@ -157,6 +177,18 @@ mod tests {
                 * if data.unwrap() == EMPTY_MESSAGE { -1 } else { 1 }
         };
         response.into_body().into_data_stream().map(at).collect().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_streams_of_a_connection_send_their_heartbeats_together() {
+        let (beats, begin) = (Beats::default(), Instant::now());
+        let times = async |opened_after| -> Vec<_> {
+            sleep(Duration::from_secs(opened_after)).await;
+            let quiet = Body::new(StreamBody::new(stream::pending::<Result<Frame<Bytes>, Status>>()));
+            let frames = Beating::new(quiet, IDLE_INTERVAL, beats.clone()).into_data_stream();
+            frames.take(3).map(|_| begin.elapsed().as_secs()).collect().await
+        };
+        assert_eq!(tokio::join!(times(0), times(20)), (vec![47, 94, 141], vec![47, 94, 141]));
     }
 
     #[tokio::test(start_paused = true)]

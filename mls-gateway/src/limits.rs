@@ -470,8 +470,6 @@ pub(crate) const VAPID_TOKENS_KEPT: usize = 64;
 pub(crate) const WAKEUP_ENDPOINT_BYTES_MAX: usize = 2048;
 /// Length of the authentication secret of a push subscription, in bytes.
 pub(crate) const WAKEUP_AUTH_BYTES: usize = 16;
-/// What a device was told so shortly before it was heard last may not have arrived.
-pub(crate) const ARRIVAL_MAX: Duration = Duration::from_secs(1);
 /// A device whose stream has ended has so long to come back before it is woken.
 pub(crate) const PARTING_PAUSE: Duration = Duration::from_secs(3);
 /// Devices have so long to go to another gateway when this one stops.

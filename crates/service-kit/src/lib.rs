@@ -20,6 +20,8 @@ pub mod cut;
 mod environment;
 #[cfg(feature = "server")]
 pub mod health;
+#[cfg(not(target_family = "wasm"))]
+pub mod keepalive;
 #[cfg(feature = "server")]
 pub mod kubernetes;
 #[cfg(not(target_family = "wasm"))]

@@ -18,8 +18,8 @@ use http::{Request, Response};
 use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::{Layer, Service};
 
-pub(crate) use self::pacing::paced;
-use self::{calls::Call, messages::Account, pacing::Connection, refusals::Answering};
+pub(crate) use self::pacing::{Connection, paced};
+use self::{calls::Call, messages::Account, refusals::Answering};
 use crate::{
     error::GatewayError,
     identity::{Authenticator, Caller, Principal},

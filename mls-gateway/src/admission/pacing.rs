@@ -15,20 +15,31 @@ use std::{
 };
 
 use futures::{Stream, TryStreamExt};
-use service_kit::net::{Incoming, Io, PeerInfo};
+use service_kit::{
+    keepalive::{KeepAlive, Side},
+    net::{Incoming, PeerInfo},
+};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
+
+use crate::heartbeat::Beats;
 
 /// One TLS record.
 const STEP_BYTES: usize = 16 * 1024;
 
 /// The connections of clients, for a server with [`Admission`](super::Admission).
 pub(crate) fn paced(incoming: Incoming) -> impl Stream<Item = io::Result<Paced>> {
-    incoming.map_ok(|io| Paced { io, is_authenticated: Arc::default(), read: 0 })
+    incoming.map_ok(|io| Paced {
+        io: KeepAlive::new(io, Side::Server),
+        beats: Beats::default(),
+        is_authenticated: Arc::default(),
+        read: 0,
+    })
 }
 
 pub(crate) struct Paced {
-    io: Io,
+    io: KeepAlive,
+    beats: Beats,
     is_authenticated: Arc<AtomicBool>,
     /// Bytes of this step.
     read: usize,
@@ -38,6 +49,7 @@ pub(crate) struct Paced {
 #[derive(Clone)]
 pub(crate) struct Connection {
     pub(super) peer: PeerInfo,
+    pub(crate) beats: Beats,
     pub(super) is_authenticated: Arc<AtomicBool>,
 }
 
@@ -45,7 +57,11 @@ impl Connected for Paced {
     type ConnectInfo = Connection;
 
     fn connect_info(&self) -> Connection {
-        Connection { peer: self.io.connect_info(), is_authenticated: Arc::clone(&self.is_authenticated) }
+        Connection {
+            peer: self.io.get_ref().connect_info(),
+            beats: self.beats.clone(),
+            is_authenticated: Arc::clone(&self.is_authenticated),
+        }
     }
 }
 

@@ -202,8 +202,12 @@ fn serve_gateways(
     let hold = drain.hold();
     spawn(async move {
         let begun = drain.begun();
-        let served =
-            grpc::server(&incoming).add_service(service).serve_with_incoming_shutdown(incoming, begun).await;
+        let served = grpc::server(&incoming)
+            .http2_keepalive_interval(Some(crate::limits::KEEP_ALIVE_INTERVAL * 10))
+            .http2_keepalive_timeout(Some(crate::limits::KEEP_ALIVE_TIMEOUT * 5))
+            .add_service(service)
+            .serve_with_incoming_shutdown(incoming, begun)
+            .await;
         ended("the API for other gateways", served, &drain);
         drop(hold);
     })

@@ -21,7 +21,7 @@ use std::{collections::HashSet, sync::Arc};
 use bytes::Bytes;
 use group_log::{ClientId, GroupId};
 use parking_lot::Mutex;
-use service_kit::net::Heard;
+use service_kit::{keepalive::ARRIVAL_MAX, net::Heard};
 use tokio::time::Instant;
 
 pub use hosts::{NoHost, PushHost, PushHosts};
@@ -34,7 +34,7 @@ pub(crate) use waker::Waker;
 
 use self::agenda::Agenda;
 use crate::{
-    limits::{ARRIVAL_MAX, PARTING_PAUSE, WAKE_PAUSE},
+    limits::{PARTING_PAUSE, WAKE_PAUSE},
     metrics,
 };
 

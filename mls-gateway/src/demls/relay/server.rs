@@ -93,8 +93,6 @@ pub(crate) async fn serve(
     };
     let mesh = mesh.map(|mesh| InterceptedService::new(mesh.into_service(link_age), only_gateways.clone()));
     let served = grpc::server(&incoming)
-        // Links have heartbeats of their own.
-        .http2_keepalive_interval(None)
         .add_service(InterceptedService::new(service, only_gateways))
         .add_optional_service(mesh);
     served.serve_with_incoming_shutdown(incoming, stop).await.map_err(io::Error::other)

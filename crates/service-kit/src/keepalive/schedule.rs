@@ -1,0 +1,83 @@
+//! When one end of a connection pings, and when it gives the other end up.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::frames::Frame;
+
+/// The interval of traffic on an idle connection. Some proxies close one after 50 seconds.
+pub const IDLE_INTERVAL: Duration = Duration::from_secs(47);
+/// What was sent less than this before the peer was last heard may not have arrived.
+pub const ARRIVAL_MAX: Duration = Duration::from_secs(1);
+/// A connection is quiet after so long. A ping is answered within this time, too.
+const QUIET: Duration = Duration::from_secs(10);
+
+/// The end of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    /// Pings with a heartbeat, and shortly after a delivery, while the device's radio is awake anyway.
+    Server,
+    /// Pings if a call gets no response, or the server's ping is late.
+    Client,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Ping,
+    Close,
+}
+
+#[derive(Debug)]
+pub(super) struct Schedule {
+    side: Side,
+    heard: Instant,
+    /// When to ask whether what was sent has arrived, and from when on any sign of the peer answers that.
+    check: Option<(Instant, Instant)>,
+    /// When the unanswered ping was due.
+    pinged: Option<Instant>,
+}
+
+impl Schedule {
+    pub(super) fn new(side: Side, now: Instant) -> Self {
+        Schedule { side, heard: now, check: None, pinged: None }
+    }
+
+    pub(super) fn heard(&mut self, now: Instant) {
+        let was_pinged = self.pinged.take().is_some();
+        self.heard = now;
+        self.check = self.check.filter(|(_, arrival)| now < *arrival);
+        if let Some((due, _)) = self.check.as_mut().filter(|_| was_pinged) {
+            // A busy stream gets no more pings than this.
+            *due = now + QUIET;
+        }
+    }
+
+    pub(super) fn sent(&mut self, frame: Frame, now: Instant) {
+        let (due, arrival) = match (self.side, frame) {
+            (Side::Server, Frame::Content) => (now + 2 * ARRIVAL_MAX, now + ARRIVAL_MAX),
+            (Side::Server, Frame::Heartbeat) if now >= self.heard + QUIET => (now, now),
+            (Side::Client, Frame::Content) => (now + QUIET, now),
+            _ => return,
+        };
+        self.check = Some(self.check.map_or((due, arrival), |old| (old.0.min(due), old.1.max(arrival))));
+    }
+
+    pub(super) fn pinged(&mut self, now: Instant) {
+        self.pinged = Some(now);
+    }
+
+    pub(super) fn next(&self) -> (Instant, Action) {
+        // The server's heartbeat comes first, then its ping, and only then the client's.
+        let (lag, timeout) = match self.side {
+            Side::Server => (1, QUIET),
+            Side::Client => (2, 2 * QUIET),
+        };
+        if let Some(pinged) = self.pinged {
+            // On a slow link the ping waits behind what was sent before it.
+            return (pinged.max(self.heard + QUIET) + timeout, Action::Close);
+        }
+        let idle = self.heard + IDLE_INTERVAL + Duration::from_secs(lag);
+        (self.check.map_or(idle, |(due, _)| due.min(idle)), Action::Ping)
+    }
+}
