@@ -23,8 +23,9 @@ if [[ -z $(newest clang) || -z $(newest llvm-ar) ]]; then
 fi
 export CC_wasm32_unknown_unknown=${CC_wasm32_unknown_unknown:-$(newest clang)} AR_wasm32_unknown_unknown=${AR_wasm32_unknown_unknown:-$(newest llvm-ar)}
 
-# Small pages, because rows move within a page and all that moves is stored. The rest leaves out what the client does not use.
-SQLITE_WASM_RS_FLAGS="-USQLITE_DEFAULT_PAGE_SIZE -DSQLITE_DEFAULT_PAGE_SIZE=1024 -DSQLITE_DEFAULT_MEMSTATUS=0"
+# The pages are those of the store (sdk/typescript/src/core/layout.ts). The rest leaves out what the client does not use.
+SQLITE_WASM_RS_FLAGS="-USQLITE_DEFAULT_PAGE_SIZE -DSQLITE_DEFAULT_PAGE_SIZE=2048 -DSQLITE_MAX_DEFAULT_PAGE_SIZE=2048"
+SQLITE_WASM_RS_FLAGS+=" -USQLITE_DEFAULT_CACHE_SIZE -DSQLITE_DEFAULT_CACHE_SIZE=-4096 -DSQLITE_DEFAULT_MEMSTATUS=0"
 for unused in API_ARMOR COLUMN_METADATA DBSTAT_VTAB MATH_FUNCTIONS PREUPDATE_HOOK RTREE SESSION UNLOCK_NOTIFY; do
   SQLITE_WASM_RS_FLAGS+=" -USQLITE_ENABLE_$unused"
 done

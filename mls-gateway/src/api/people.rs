@@ -11,7 +11,10 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use super::{Answers, Api};
-use crate::{error::GatewayError, identity::while_proven};
+use crate::{
+    error::GatewayError,
+    identity::{Principal, while_proven},
+};
 
 /// A device of the same person.
 fn own_device(caller: &ClientId, id: bytes::Bytes) -> Result<ClientId, GatewayError> {
@@ -148,7 +151,7 @@ impl People for Api {
     ) -> Result<Response<Self::WatchInboxStream>, Status> {
         let who = self.principal(&request)?;
         let held = self.meter.client_streams.hold(&who.client)?;
-        let pb::WatchInboxRequest { cursor, with_account, with_reach } = request.into_inner();
+        let pb::WatchInboxRequest { cursor, with_account, with_reach, check_in } = request.into_inner();
         let (account, versions) = with_account.then(|| watch::channel(0)).unzip();
         let response = |event| pb::WatchInboxResponse { event, ..Default::default() };
         let welcomes = self
@@ -163,10 +166,25 @@ impl People for Api {
             Some((Ok(pb::WatchInboxResponse { account_version, ..Default::default() }), Some(versions)))
         });
         let reach = stream::iter(with_reach.then(|| self.cluster.reach())).flatten();
-        let reach =
-            reach.map(|reach| Ok(pb::WatchInboxResponse { reach: reach.into(), ..Default::default() }));
+        let mut clock = check_in.then(|| self.clock.clone());
+        let reach = reach.map(move |reach| {
+            let now_ms = clock.take().map_or(0, |clock| clock.now_ms());
+            Ok(pb::WatchInboxResponse { reach: reach.into(), now_ms, ..Default::default() })
+        });
+        let checked_in = stream::iter(check_in.then(|| (self.clone(), who.clone())))
+            .filter_map(|(api, who)| Box::pin(async move { api.check_in(&who).await.ok().map(Ok) }));
+        let reach = stream::select(reach, checked_in);
         // Welcomes end with an error, and the call with that.
         let events = stream::select(welcomes, stream::select(signals, stream::select(versions, reach)));
         Ok(Response::new(while_proven(&who, Self::holding(Box::pin(events), held))))
+    }
+}
+
+impl Api {
+    async fn check_in(&self, who: &Principal) -> Result<pb::WatchInboxResponse, GatewayError> {
+        let ((), left) = tokio::try_join!(self.delivery.renew_device(who), self.key_packages(&who.client))?;
+        let (one_time_left, has_last_resort) = (left.one_time_left, left.has_last_resort);
+        let key_packages = Some(pb::GetKeyPackageStatusResponse { one_time_left, has_last_resort });
+        Ok(pb::WatchInboxResponse { key_packages, ..Default::default() })
     }
 }

@@ -98,7 +98,7 @@ impl Delivery {
         let group = self.open(group_id(&request.group_id)?, reader).await?;
         let shard = group.available(self).await?;
         group.require_person(self, reader, Freshness::ANY).await?;
-        let HeadAnswer { head, group_info, group_info_epoch, .. } = group.group_info(self).await?;
+        let HeadAnswer { mut head, group_info, group_info_epoch, .. } = group.group_info(self).await?;
         group.require_person(self, reader, Freshness::Version((&head).into())).await?;
         if group_info.is_empty() || group_info_epoch != head.epoch {
             return Err(GatewayError::GroupInfoBehind { head_epoch: head.epoch, got: group_info_epoch });
@@ -108,6 +108,14 @@ impl Delivery {
             None => self.validator.self_removes(group.id(), &head).await.unwrap_or_default(),
             Some(_) => Vec::new(),
         };
+        if self.detour(shard).is_none() {
+            // This saves a device that joins a call.
+            let confirmed = self
+                .get_head(reader, GetHeadRequest { group_id: request.group_id, linearizable: true })
+                .await;
+            let same = confirmed.ok().and_then(|of| of.head).filter(|of| of.chain_hash == head.chain_hash);
+            head.provenance = same.and_then(|of| of.provenance);
+        }
         Ok(GetGroupInfoResponse { group_info, head: Some(head), self_removes })
     }
 

@@ -190,8 +190,16 @@ pub(crate) const LOG_ENDS_PER_CALL: usize = 1000;
 /// Timeout for one connection attempt.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Interval between keep-alive pings, which detect a dead idle connection.
-pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// After this much silence a client pings its gateway. An idle gateway sends something two seconds earlier.
+pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(49);
+
+/// How long the jobs of a starting client wait for its inbox stream, before they make calls of their own.
+pub(crate) const CHECK_IN_WAIT: Duration = Duration::from_secs(2);
+
+/// While Welcomes arrive less than this apart, what they make necessary is put off and done once for all of them.
+pub(crate) const WELCOME_GAP: Duration = Duration::from_millis(50);
+/// For how long at most, because anybody can send Welcomes.
+pub(crate) const WELCOME_BURST_WAIT: Duration = Duration::from_secs(20);
 
 /// Maximum delay before a member commits a proposal that it has seen. Each member picks a random delay.
 pub const PROPOSAL_COMMIT_DELAY: Duration = Duration::from_millis(800);

@@ -2,7 +2,7 @@
 import { fromBinary } from "@bufbuild/protobuf"
 import type { Transport } from "@connectrpc/connect"
 import { IdentitySchema } from "../gen/concordat/client/v1/state_pb.js"
-import { core } from "../wasm/index.js"
+import { hasCore } from "../wasm/index.js"
 import { optionalText, text } from "./arguments.js"
 import { AttachmentStore, encrypt, type FileOptions } from "./attachments.js"
 import { toBytes } from "./bytes.js"
@@ -40,7 +40,7 @@ interface Backend {
 
 /** Whether a state is one of the client on ts-mls, or is to become one. */
 export async function isOfFormat1(store: Store, { engine }: ClientOptions): Promise<boolean> {
-  if (engine || !core) return true
+  if (engine || !hasCore) return true
   const stored = await store.get("identity")
   return stored !== undefined && fromBinary(IdentitySchema, stored).format === 1
 }

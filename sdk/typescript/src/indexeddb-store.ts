@@ -10,6 +10,7 @@ export class IndexedDbStore implements Store {
   readonly #name: string
   readonly #release: () => void
   #database: IDBDatabase
+  #reading: IDBObjectStore | undefined
   #hasData = false
   #isClosed = false
 
@@ -37,9 +38,20 @@ export class IndexedDbStore implements Store {
   }
 
   async get(key: string): Promise<Uint8Array | undefined> {
-    const value = await this.#use((database) => result<Uint8Array | undefined>(database.transaction(TABLE).objectStore(TABLE).get(key)))
+    const value = await this.#use((database) => result<Uint8Array | undefined>(this.#reader(database).get(key)))
     this.#hasData ||= value !== undefined
     return value
+  }
+
+  /** Reads that are asked for together share a transaction, which costs more than a read. */
+  #reader(database: IDBDatabase): IDBObjectStore {
+    if (this.#reading?.transaction.db !== database) {
+      this.#reading = database.transaction(TABLE).objectStore(TABLE)
+      queueMicrotask(() => {
+        this.#reading = undefined
+      })
+    }
+    return this.#reading
   }
 
   list(prefix: string): Promise<[string, Uint8Array][]> {
@@ -53,6 +65,7 @@ export class IndexedDbStore implements Store {
 
   async write(changes: ReadonlyMap<string, Uint8Array | undefined>): Promise<void> {
     await this.#use((database) => {
+      this.#reading = undefined
       const transaction = database.transaction(TABLE, "readwrite", { durability: "strict" })
       const table = transaction.objectStore(TABLE)
       for (const [key, value] of changes) {

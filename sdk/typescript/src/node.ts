@@ -10,7 +10,8 @@ import type { Store } from "./store.js"
 export * from "./index.js"
 export { FileStore }
 
-const PING_MS = 30_000
+/** Longer than the interval of the gateway's heartbeats, so that an idle connection has no other traffic. */
+const PING_MS = 49_000
 
 /** The options of `connect`. */
 export interface ConnectOptions extends ClientOptions {

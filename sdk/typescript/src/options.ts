@@ -26,7 +26,7 @@ export interface ClientOptions {
   readonly keyPackages?: number
   /** The lifetime of KeyPackages, in milliseconds. They are renewed when a third is left, or earlier. Default and maximum: 545 days, which outlast the longest outage of a site. On ts-mls: 84 days. */
   readonly keyLifetimeMs?: number
-  /** How many posts and plain messages are kept of each group. The oldest are deleted. Default: 10 000. */
+  /** How many posts and plain messages are kept of each group. The oldest are deleted. Default and maximum: 100 000. On ts-mls, the default is 10 000. */
   readonly keptMessages?: number
   /** An MLS library in place of the built-in core, such as `tsMls()`. Such a client has only MLS groups, and no timeline. */
   readonly engine?: MlsEngine

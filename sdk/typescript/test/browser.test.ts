@@ -27,16 +27,27 @@ const WOKEN = `
   }
   onpush = (event) => event.waitUntil(woken(event.data.json()).catch(String).then((heard) => new BroadcastChannel("woken").postMessage(heard)))`
 
-async function bundle(contents: string, splitting = false): Promise<Uint8Array> {
+/** The files of a bundle by their paths. The WebAssembly module and the client on ts-mls have files of their own. */
+async function bundle(name: string, contents: string, conditions: string[] = []): Promise<[string, string][]> {
   const stdin = { contents, resolveDir: `${import.meta.dirname}/../node_modules/.packed` }
-  const { outputFiles } = await build({ stdin, bundle: true, format: "esm", minify: true, write: false, splitting, outdir: "out" })
-  return Buffer.concat(outputFiles.filter(({ text }) => !splitting || !text.includes("ratchetTree:")).map(({ contents }) => contents))
+  const { outputFiles } = await build({
+    stdin,
+    conditions,
+    bundle: true,
+    format: "esm",
+    minify: true,
+    write: false,
+    splitting: true,
+    outdir: "/",
+    entryNames: name,
+  })
+  return outputFiles.map(({ path, text }) => [path, text])
 }
 
 before(async () => {
   const scripts = new Map([
-    ["/client.js", await bundle(`export { connect, IndexedDbStore, MemoryStore } from "@concordat/client"`)],
-    ["/woken.js", await bundle(WOKEN)],
+    ...(await bundle("client", `export { connect, IndexedDbStore, MemoryStore } from "@concordat/client"`)),
+    ...(await bundle("woken", WOKEN)),
   ])
   pages = createServer((request, response) => {
     const script = scripts.get(request.url ?? "")
@@ -97,9 +108,25 @@ test("a page and a program talk; the page is closed, opened again, and goes on",
   await bob.next("message", ({ text }) => text === "back again")
 })
 
-test("an app downloads at most 1.92 MB, unless it has a state of format 1", async () => {
-  const { length } = gzipSync(await bundle(`export { connect } from "@concordat/client"`, true), { level: 9 })
-  assert.ok(length > 1_000_000 && length <= 1_920_000, `${length} bytes`)
+test("a page starts with 120 kB, and loads less than 2.1 MB in all, unless it has a state of format 1", async () => {
+  const files = (await bundle("app", `export { connect } from "@concordat/client"`)).filter(([path]) => !path.startsWith("/client-"))
+  const size = (some: typeof files) => some.reduce((sum, [, text]) => sum + gzipSync(text, { level: 9 }).length, 0)
+  const [first, all] = [size(files.filter(([path]) => !path.startsWith("/packed"))), size(files)]
+  assert.ok(first <= 120_000 && all > 1_000_000 && all < 2_100_000, `${first} and ${all} bytes`)
+})
+
+test("a bundle for a worker does not load the WebAssembly module later", async () => {
+  const later = (await bundle("app", WOKEN, ["worker"])).filter(([path]) => path.startsWith("/packed"))
+  assert.ok(later.every(([, text]) => text.length < 1000))
+})
+
+test("a browser that can neither suspend WebAssembly nor start a worker opens its state again", async () => {
+  const page = await (await browser.newContext()).newPage()
+  await page.addInitScript("delete WebAssembly.Suspending; delete WebAssembly.promising; delete window.Worker")
+  await visit(page, "old")
+  await page.evaluate(async () => (await client.create()).send("kept"))
+  await visit(page, "old")
+  assert.equal(await page.evaluate(async () => (await client.groups[0]?.messages())?.[0]?.text), "kept")
 })
 
 test("tabs share one state, whose core runs in a worker, and go on when the first of them is closed", async () => {

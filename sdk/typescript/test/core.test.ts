@@ -223,10 +223,10 @@ test("a verified key loses its mark when its name has another key in another gro
   assert.equal((await lea.client.keys(group))[0]?.isVerified, false)
 })
 
-test("a state with a missing block is refused, and one on ts-mls says what it cannot do", async () => {
+test("a state with a missing page is refused, and one on ts-mls says what it cannot do", async () => {
   const store = new MemoryStore()
   await (await meet("jan", store)).client.close()
-  await store.write(new Map([["block/00000003", undefined]]))
+  await store.write(new Map([["page/00000000", undefined]]))
   await assert.rejects(meet("jan", store), { reason: "STATE_DAMAGED" })
   const { client } = await meet("kim", undefined, [], { engine: tsMls() })
   await assert.rejects(client.create({ kind: "demls" }), { reason: "UNSUPPORTED" })

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict"
 import { spawnSync } from "node:child_process"
-import { appendFile, mkdtemp, readFile, stat, symlink, writeFile } from "node:fs/promises"
+import { createHash } from "node:crypto"
+import { appendFile, mkdtemp, open, readFile, stat, symlink, writeFile } from "node:fs/promises"
 import { tmpdir } from "node:os"
 import { join, relative } from "node:path"
 import { test } from "node:test"
@@ -13,8 +14,7 @@ const changes = (values: Record<string, string | undefined>) =>
 
 async function contents(path: string): Promise<Record<string, string>> {
   const store = await FileStore.open(path)
-  const all = await store.list("")
-  await store.close()
+  const all = await store.list("").finally(() => store.close())
   return Object.fromEntries(all.map(([key, value]) => [key, new TextDecoder().decode(value)]))
 }
 
@@ -32,39 +32,70 @@ test("what was written is there again, in the order of the keys", async () => {
   assert.equal((await stat(path)).mode & 0o777, 0o600)
 })
 
-test("a write that a crash cut short never was, wherever it was cut", async () => {
+test("a power loss leaves a write whole or undone, whichever sectors have reached the disk", async (t) => {
   const path = await newPath()
   const store = await FileStore.open(path)
-  await store.write(changes({ a: "before" }))
-  const before = (await readFile(path)).length
-  await store.write(changes({ a: "after", b: "after" }))
-  const whole = await readFile(path)
-  await store.close()
-  for (let length = before; length < whole.length; length++) {
-    await writeFile(path, whole.subarray(0, length))
-    assert.deepEqual(await contents(path), { a: "before" }, `cut after ${length} bytes`)
-    // As some file systems leave it: the length is there, the bytes are not.
-    await writeFile(path, Buffer.concat([whole.subarray(0, length), Buffer.alloc(whole.length - length)]))
-    if (length === before || length > before + 12) assert.deepEqual(await contents(path), { a: "before" }, `zeros after ${length} bytes`)
+  let expected: Record<string, string> = { kept: "k" }
+  await store.write(changes(expected))
+  const handle = await open(path)
+  const synced = [await readFile(path)]
+  let isRecording = false
+  t.mock.method(Object.getPrototypeOf(handle), "datasync", async () => isRecording && synced.push(await readFile(path)))
+  await handle.close()
+  for (let round = 0; round < 12; round++) {
+    // Long keys make the index move.
+    const written = { a: `<${round}>`.repeat(300), ["b".repeat(6000)]: `<${round}>`.repeat(round * 50 + 1) }
+    const before = expected
+    expected = { ...before, ...written }
+    isRecording = true
+    await store.write(changes(written))
+    isRecording = false
+    for (; synced.length > 1; synced.shift()) {
+      const [old, next] = synced as [Buffer, Buffer]
+      for (let seed = 0; seed < 12; seed++) {
+        const image = Buffer.concat([old], next.length)
+        const isLost = (at: number) => (createHash("sha256").update(`${seed} ${at}`).digest()[0] ?? 0) < 2 * seed * seed
+        for (let at = 0; at < next.length; at += 512) if (!isLost(at)) next.copy(image, at, at, at + 512)
+        await writeFile(`${path}.copy`, image)
+        const found = await contents(`${path}.copy`)
+        const isWhole = found.a === written.a || (seed === 0 && synced.length === 2)
+        assert.deepEqual(found, isWhole ? expected : before, `round ${round}, seed ${seed}`)
+        const left = new Set((await readFile(`${path}.copy`, "latin1")).match(/(<\d+>)(?=\1)/g))
+        assert.equal(left.size, found.a ? 1 : 0, "no other version stays readable")
+      }
+    }
   }
-  const again = await FileStore.open(path)
-  await again.write(changes({ c: "goes on" }))
-  await again.close()
-  assert.deepEqual(await contents(path), { a: "before", c: "goes on" })
+  await store.close()
+})
+
+test("a file of format 1 opens although a crash cut its last write short, and is converted by the next", async () => {
+  const [path, sample] = [await newPath(), await readFile(join(import.meta.dirname, "samples/format-1.state"))]
+  await writeFile(path, sample)
+  const expected = await contents(path)
+  assert.deepEqual(await readFile(path), sample)
+  for (const tail of [sample.subarray(19, 22), sample.subarray(19, 40), Buffer.alloc(100)]) {
+    await writeFile(path, Buffer.concat([sample, tail]))
+    const store = await FileStore.open(path)
+    await store.write(changes({ more: "1" }))
+    await store.close()
+    assert.deepEqual(await contents(path), { ...expected, more: "1" })
+  }
 })
 
 test("a damaged file, and one of something else, are refused and left as they are", async () => {
   const path = await newPath()
   const store = await FileStore.open(path)
-  await store.write(changes({ a: "a value that is damaged" }))
-  await store.write(changes({ b: "a value after it" }))
+  await store.write(changes({ "first key": "first value" }))
+  await store.write(changes({ "last key": "last value" }))
   await store.close()
-  const damaged = await readFile(path)
-  damaged[40] = (damaged[40] ?? 0) ^ 1
-  await writeFile(path, damaged)
-  await assert.rejects(FileStore.open(path), { reason: "STATE_DAMAGED" })
-  assert.deepEqual(await readFile(path), damaged)
-  await writeFile(path, "concordat client 2\nfrom the future")
+  const whole = await readFile(path)
+  const flipped = (text: string) => Buffer.from(whole).fill(1, whole.indexOf(text), whole.indexOf(text) + 1)
+  for (const damaged of [...["first key", "last key", "first value", "last value"].map(flipped), whole.subarray(0, -64), whole.subarray(0, 20)]) {
+    await writeFile(path, damaged)
+    await assert.rejects(contents(path), { reason: "STATE_DAMAGED" })
+    assert.deepEqual(await readFile(path), damaged)
+  }
+  await writeFile(path, "concordat client 3\nfrom the future")
   await assert.rejects(FileStore.open(path), { reason: "STATE_UNKNOWN" })
   await writeFile(path, "con")
   assert.deepEqual(await contents(path), {})

@@ -34,12 +34,14 @@ export interface Running extends Process {
 }
 
 /** Chromium, without its calls home. */
-export function launch(): Promise<Browser> {
-  const args = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
-  // A name for pages that are no secure context.
-  args.push("--host-resolver-rules=MAP insecure.test 127.0.0.1")
-  return chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args })
+export const CHROMIUM = {
+  executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
+  args: ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"],
 }
+
+/** insecure.test is a name for pages that are no secure context. */
+export const launch = (): Promise<Browser> =>
+  chromium.launch({ ...CHROMIUM, args: [...CHROMIUM.args, "--host-resolver-rules=MAP insecure.test 127.0.0.1"] })
 
 /** Starts a server, which ends with this process at the latest. */
 function serve(name: string, args: string[]): { stdout: Readable; stop(): Promise<void> } {

@@ -1,15 +1,10 @@
-//! The state file: SQLite works on it in memory, and the host stores the blocks that have changed.
+//! The state file, which the host keeps (`sdk/typescript/src/core/pages.ts`).
 //!
-//! No transaction spans two steps, so the blocks of each step lead from one whole database to the next, and the rollback journal need
-//! not be stored.
+//! No transaction spans two steps, so the writes of each step lead from one whole database to the next, and the rollback journal stays
+//! in memory.
 
-use std::{
-    cell::{Cell, RefCell},
-    collections::BTreeSet,
-    rc::Rc,
-};
+use std::cell::Cell;
 
-use bytes::Bytes;
 use sqlite_wasm_rs::{
     WasmOsCallback,
     vfs::{
@@ -17,97 +12,100 @@ use sqlite_wasm_rs::{
         SQLiteVfs, SyncOptions, VfsError, VfsErrorCode, VfsFile, VfsResult, VfsStore, register_vfs,
     },
 };
+use wasm_bindgen::prelude::*;
 
 /// Under which SQLite opens it.
 pub(crate) const NAME: &str = "state";
-/// Part of the stored format. A message changes a few places of the file, and each costs a block.
-const BLOCK_BYTES: usize = 256;
 
-#[derive(Default)]
-struct Blocks {
-    bytes: Vec<u8>,
-    changed: BTreeSet<usize>,
+#[wasm_bindgen(js_namespace = pages)]
+extern "C" {
+    fn size() -> f64;
+    fn has(offset: f64, length: usize) -> bool;
+    /// May suspend the module, which is slow even if there is nothing to wait for.
+    #[wasm_bindgen(js_name = loadPages)]
+    fn load(offset: f64, length: usize);
+    fn read(offset: f64, into: &mut [u8]) -> usize;
+    fn write(offset: f64, data: &[u8]);
+    fn truncate(size: f64);
 }
 
 thread_local! {
-    static STATE: Rc<RefCell<Blocks>> = Rc::default();
     static ERASES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// From now on SQLite finds `stored` under [`NAME`].
-pub(crate) fn mount(stored: Bytes) -> Result<(), RegisterVfsError> {
-    STATE.with(|state| state.borrow_mut().bytes = stored.into());
+/// From now on SQLite finds the state under [`NAME`].
+pub(crate) fn mount() -> Result<(), RegisterVfsError> {
     // SAFETY: there is one thread, the library's own callbacks are used, and the registration is never taken back.
     #[allow(unsafe_code)]
-    let registration = unsafe { register_vfs::<Files, Files>("blocks", (), true) };
+    let registration = unsafe { register_vfs::<Files, Files>("pages", (), true) };
     registration.map(drop)
 }
 
-/// Something was deleted that the host must not keep older blocks of.
+/// Something was deleted that the host must not keep older pages of.
 pub(crate) fn erase() {
     ERASES.set(true);
 }
 
-/// Whether [`take_changes`] has any blocks.
-pub(crate) fn has_changes() -> bool {
-    STATE.with(|state| !state.borrow().changed.is_empty())
+/// Whether [`erase`] was called since this was last asked.
+pub(crate) fn take_erases() -> bool {
+    ERASES.take()
 }
 
-/// The blocks that have changed since this was last asked, and whether [`erase`] was called.
-pub(crate) fn take_changes() -> (Vec<(u32, Bytes)>, bool) {
-    let blocks = STATE.with(|state| {
-        let Blocks { bytes, changed } = &mut *state.borrow_mut();
-        // What a rollback has cut off again was never stored.
-        let block =
-            |number| Some((number as u32, Bytes::copy_from_slice(bytes.chunks(BLOCK_BYTES).nth(number)?)));
-        std::mem::take(changed).into_iter().filter_map(block).collect()
-    });
-    (blocks, ERASES.take())
+/// Makes the host load a range of the state. Returns its offset.
+fn loaded(offset: u64, length: usize) -> f64 {
+    if !has(offset as f64, length) {
+        load(offset as f64, length);
+    }
+    offset as f64
 }
 
-struct File(Rc<RefCell<Blocks>>);
+enum File {
+    State,
+    Temporary(Vec<u8>),
+}
 
 impl VfsFile for File {
     fn read(&mut self, into: &mut [u8], offset: u64) -> VfsResult<usize> {
-        let file = self.0.borrow();
-        let rest = usize::try_from(offset).ok().and_then(|at| file.bytes.get(at..)).unwrap_or_default();
+        let File::Temporary(bytes) = self else { return Ok(read(loaded(offset, into.len()), into)) };
+        let rest = usize::try_from(offset).ok().and_then(|at| bytes.get(at..)).unwrap_or_default();
         let length = rest.len().min(into.len());
         into[..length].copy_from_slice(&rest[..length]);
         Ok(length)
     }
 
     fn write(&mut self, data: &[u8], offset: u64) -> VfsResult<()> {
-        let Blocks { bytes, changed } = &mut *self.0.borrow_mut();
-        let full = || VfsError::new(VfsErrorCode::Full, "the state does not fit into memory".into());
+        let File::Temporary(bytes) = self else {
+            write(loaded(offset, data.len()), data);
+            return Ok(());
+        };
+        let full = || VfsError::new(VfsErrorCode::Full, "a transaction does not fit into memory".into());
         let end = usize::try_from(offset + data.len() as u64).map_err(|_| full())?;
-        if end > bytes.len() {
-            bytes.try_reserve(end - bytes.len()).map_err(|_| full())?;
-            changed.extend(bytes.len() / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES));
-            bytes.resize(end, 0);
-        }
-        let mut at = end - data.len();
-        while at < end {
-            let until = end.min((at + 1).next_multiple_of(BLOCK_BYTES));
-            let new = &data[data.len() - (end - at)..][..until - at];
-            if bytes[at..until] != *new {
-                bytes[at..until].copy_from_slice(new);
-                changed.insert(at / BLOCK_BYTES);
-            }
-            at = until;
-        }
+        bytes.try_reserve(end.saturating_sub(bytes.len())).map_err(|_| full())?;
+        let start = end - data.len();
+        bytes.resize(start.max(bytes.len()), 0);
+        let (overwritten, appended) = data.split_at(data.len().min(bytes.len() - start));
+        bytes[start..][..overwritten.len()].copy_from_slice(overwritten);
+        bytes.extend_from_slice(appended);
         Ok(())
     }
 
     fn truncate(&mut self, size: u64) -> VfsResult<()> {
-        let bytes = &mut self.0.borrow_mut().bytes;
-        // The journal has held secrets that are deleted by now.
-        bytes.iter_mut().skip(size as usize).for_each(|byte| *byte = 0);
-        bytes.truncate(size as usize);
+        match self {
+            File::State => truncate(size as f64),
+            File::Temporary(bytes) => {
+                // The journal has held secrets that are deleted by now.
+                bytes.get_mut(size as usize..).unwrap_or_default().fill(0);
+                bytes.truncate(size as usize);
+            }
+        }
         Ok(())
     }
 
     fn size(&self) -> VfsResult<u64> {
-        Ok(self.0.borrow().bytes.len() as u64)
+        Ok(match self {
+            File::State => size() as u64,
+            File::Temporary(bytes) => bytes.len() as u64,
+        })
     }
 
     fn sync(&mut self, _: SyncOptions) -> VfsResult<()> {
@@ -136,7 +134,7 @@ impl VfsStore for Files {
 
     fn open_file((): &(), request: OpenRequest<'_>) -> VfsResult<OpenedFile<File>> {
         let is_state = request.filename.is_some_and(|name| name.path() == NAME);
-        let file = File(if is_state { STATE.with(Rc::clone) } else { Rc::default() });
+        let file = if is_state { File::State } else { File::Temporary(Vec::new()) };
         Ok(OpenedFile { file, access: request.options.access() })
     }
 

@@ -2,7 +2,6 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, KeyPolicy, Options, Randomness, Store,
     SystemClock,
@@ -24,14 +23,11 @@ pub(crate) struct Open {
 }
 
 impl Open {
-    pub(crate) fn new(stored: Bytes, given: Settings) -> Result<Self, Error> {
-        let is_new = stored.is_empty();
-        file::mount(stored).map_err(|error| Error::new(ErrorReason::Internal, error))?;
+    pub(crate) fn new(given: Settings) -> Result<Self, Error> {
+        file::mount().map_err(|error| Error::new(ErrorReason::Internal, error))?;
         let mut store = Store::open(Path::new(file::NAME))?;
-        // Only a migration writes here, and it may have erased text.
-        if !is_new && file::has_changes() {
-            file::erase();
-        }
+        // A migration may have erased text, and a crash may have left used keys.
+        file::erase();
         if Identity::load(&store)?.is_none() {
             Identity::create(
                 &mut store,

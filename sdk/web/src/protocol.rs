@@ -14,10 +14,9 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(tag = "type", rename_all = "camelCase")]
 pub(crate) enum Input {
-    /// The first one. `file` is all blocks that were stored.
+    /// The first one.
     Open {
         number: u32,
-        file: Bytes,
         settings: Settings,
     },
     Request {
@@ -272,9 +271,7 @@ pub(crate) enum Anchor {
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Step {
-    /// Of the state file, by their number.
-    pub(crate) blocks: Vec<(u32, Bytes)>,
-    /// What these blocks had before must not stay readable.
+    /// What this step has overwritten in the state must not stay readable.
     pub(crate) erases: bool,
     pub(crate) outputs: Vec<Output>,
     /// When to step again, if nothing comes before.

@@ -16,6 +16,7 @@ pub(crate) async fn answer(app: &App, kept_messages: usize, request: Request) ->
         Request::Start => app.start().await.map(done)?,
         Request::Stop => {
             app.stop().await;
+            crate::file::erase();
             app.trim().map(done)?
         }
         Request::Groups => Reply::Views(app.groups()?.iter().map(Group::state).collect::<Result<_, _>>()?),

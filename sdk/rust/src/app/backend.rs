@@ -2,7 +2,7 @@
 //! chooses the kind.
 
 use futures::{FutureExt, future::BoxFuture};
-use group_log::{ClientId, GroupId, dimls::DgroupId};
+use group_log::{ClientId, GroupId, dimls::DgroupId, roles::Roles};
 
 use super::{
     App, Error, ErrorReason, Group, GroupKind, GroupState, GroupStatus, Outcome, group::key_change, safe,
@@ -69,18 +69,26 @@ impl Backend for GroupId {
 
     fn fill_state(&self, app: &App, state: &mut GroupState) -> Result<(), Error> {
         let (client, id) = (app.client(), self);
-        let view = client.group(id)?;
-        (state.kind, state.status, state.is_provisional) =
-            (view.kind.into(), (&view.status).into(), view.provisional);
-        (state.epoch, state.seq, state.outbox) = (safe(view.epoch), safe(view.seq), view.outbox as u64);
-        state.next = client.successor(id)?.map(hex::encode);
-        state.members = view.members.iter().map(|member| name(member)).collect();
-        state.name = client.shared_name(id)?;
-        // Only a member has the state that holds them.
-        state.roles = client.roles(id).ok().flatten().map(Into::into);
-        state.inviter = client.inviter(id)?.map(|inviter| name(&inviter));
+        let base = client.driver(id).base()?;
+        let record = &base.record;
+        let (epoch, members, authenticator) = match client.driver(id).outline(record) {
+            Ok(outline) => {
+                state.roles = outline.roles.map(|roles| Roles::read(&roles).into());
+                (outline.epoch, outline.members, outline.authenticator)
+            }
+            // A client that cannot act in the group may still hold a state.
+            Err(_) => client.group(id).map(|view| (view.epoch, view.members, view.epoch_authenticator))?,
+        };
+        (state.kind, state.status) = (record.kind().into(), (&record.shown_status()).into());
+        state.is_provisional =
+            record.status != Status::Joining && record.stands_in().is_some_and(|at| at != record.state_id());
+        (state.epoch, state.seq, state.outbox) = (safe(epoch), safe(record.seq), base.outbox.len() as u64);
+        state.next = GroupId::new(record.successor.clone()).ok().map(hex::encode);
+        state.members = members.iter().map(|member| name(member)).collect();
+        state.name = base.shown_name().map(|name| name.text);
+        state.inviter = record.inviter.as_ref().map(|inviter| name(&inviter.0));
         state.is_invitation = state.is_unaccepted && client.driver(id).awaits_answer()?;
-        state.authenticator = view.epoch_authenticator.into();
+        state.authenticator = authenticator.into();
         state.key_changes = client.notices_with_seq(id)?.into_iter().filter_map(key_change).collect();
         Ok(())
     }

@@ -125,14 +125,18 @@ impl App {
         let client = Client::new(store, transport, Options::default(), Randomness::from_os())?;
         if is_new {
             client.publish_key_packages().await?;
-        } else if let Ok(Err(error)) = timeout(FIRST_CONTACT, client.replenish_key_packages()).await
-            && !error.is_temporary()
-        {
-            return Err(error.into());
         }
         let app = App::new(client, Remote::new(&gateway, &id, &security)?, settings)?;
         let events = app.events();
         app.resume()?;
+        if !is_new
+            && let Ok(Err(error)) =
+                timeout(FIRST_CONTACT, app.client().key_packages().until_published()).await
+            && !error.is_temporary()
+        {
+            app.stop().await;
+            return Err(error.into());
+        }
         Ok((app, events))
     }
 }

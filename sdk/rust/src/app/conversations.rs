@@ -19,7 +19,7 @@ use crate::{
         direct::{self, Pair},
     },
     store::{
-        StoreError, conversations, groups, intents, outbox,
+        StoreError, conversations, intents,
         pages::{Direction, Range, Reader},
         unread,
     },
@@ -200,7 +200,8 @@ impl App {
     }
 
     fn head(&self, db: &Connection, id: &GroupId) -> Result<Option<Head>, StoreError> {
-        let Some(record) = groups::read_record(db, id)? else { return Ok(None) };
+        let Some(base) = Base::read(db, id)? else { return Ok(None) };
+        let record = &base.record;
         let is_unaccepted = record.unconfirmed && self.0.settings.invitations != Invitations::Accept;
         let is_declined = is_unaccepted
             && (record.is_declined
@@ -209,8 +210,7 @@ impl App {
             record.kind().into(),
             if is_declined { GroupStatus::Left } else { (&record.shown_status()).into() },
         );
-        let name =
-            Base::new(id.clone(), record, outbox::read(db, &id.into())?).shown_name().map(|name| name.text);
+        let name = base.shown_name().map(|name| name.text);
         Ok(Some(Head { kind, status, name, is_unaccepted }))
     }
 }

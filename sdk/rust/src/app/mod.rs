@@ -93,7 +93,7 @@ use crate::{
     AnyGroupId, Client, GroupSetup, Running,
     client::{Retries, Scope},
     dimls::{groups::Dgroups, remote::Remote},
-    limits::{MAX_DEFERRED_INVITATIONS, WELCOME_WAIT},
+    limits::MAX_DEFERRED_INVITATIONS,
     store,
 };
 
@@ -352,9 +352,9 @@ impl App {
     /// Processes the waiting invitations and reads all groups to their end, as an app does after a push notification. A group that fails does
     /// not hold up the others.
     pub async fn sync(&self) -> Result<(), Error> {
-        self.receive_invitations(WELCOME_WAIT).await?;
+        self.client().inbox().sync().await?;
         let logged = self.client().group_ids()?;
-        let current = self.client().context(Retries::Never).current_groups(&logged).await;
+        let current = self.client().catch_up_together().await?;
         let logged = logged.into_iter().filter(|id| !current.contains(id)).map(AnyGroupId::Logged);
         let groups = logged.chain(self.dgroups().ids().into_iter().map(AnyGroupId::Dimls));
         // Each is tried once before any is retried, or groups of an unreachable region would take all turns.

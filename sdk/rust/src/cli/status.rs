@@ -42,10 +42,14 @@ pub(super) async fn status(session: &Session) -> anyhow::Result<()> {
         // New invitations are listed too.
         let _ = session.reporting(session.app.receive_invitations(WELCOME_WAIT)).await;
     }
+    let synced = match published {
+        Ok(Some(_)) => client.catch_up_together().await?,
+        _ => Default::default(),
+    };
     for view in client.groups()? {
         let group = session.app.handle((&view.group).into());
         let current = match &published {
-            Ok(Some(_)) => client.sync(&view.group).await,
+            Ok(Some(_)) if !synced.contains(&view.group) => client.sync(&view.group).await,
             _ => Ok(view.clone()),
         };
         let current = match current {

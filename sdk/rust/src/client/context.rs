@@ -126,7 +126,7 @@ impl Client {
         self.context(Retries::Patient).account()
     }
 
-    pub(super) fn key_packages(&self) -> KeyPackages<'_> {
+    pub(crate) fn key_packages(&self) -> KeyPackages<'_> {
         self.context(Retries::Patient).key_packages()
     }
 

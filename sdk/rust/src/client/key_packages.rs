@@ -23,6 +23,7 @@ use openmls::prelude::{Ciphersuite, KeyPackage, KeyPackageRef, MlsMessageOut};
 use openmls_traits::{OpenMlsProvider as _, storage::StorageProvider as _};
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use super::{Client, Context, Retries, group::named};
@@ -32,7 +33,7 @@ use crate::{
         identity::{CLOCK_MARGIN, FETCHES_TREES, capabilities_with, fresh_part, kept_until, lifetime},
         provider::Provider,
     },
-    limits::{CLAIM_CLIENTS, UPLOAD_BATCH},
+    limits::{CLAIM_CLIENTS, UPLOAD_BATCH, WELCOME_GAP},
     model::{CallError, MemberId},
     runtime::sleep,
     store::IDENTITY,
@@ -71,6 +72,8 @@ pub(super) struct KeyPackagesState {
     used: Notify,
     /// An unusable Welcome has caused a replacement. Forged Welcomes must not cause more than one.
     was_replaced: AtomicBool,
+    /// Fires when a running client first knows that enough are published.
+    was_checked: CancellationToken,
 }
 
 impl<'a> KeyPackages<'a> {
@@ -327,12 +330,23 @@ impl KeyPackages<'_> {
     /// Publishes KeyPackages at the start, when they are old, and whenever some may have been used. Never
     /// returns.
     pub(super) async fn keep_key_packages(&self) {
-        let mut backoff = self.backoff();
+        let (mut backoff, mut announced) = (self.backoff(), None);
+        if self.has_old_key_packages().is_ok_and(|is_old| !is_old) {
+            announced = self.inbox().checked_in().await;
+        }
         loop {
             let published = async {
-                self.publish_key_packages().await?;
+                match announced.take() {
+                    Some(left)
+                        if left.last_resort && left.one_time >= self.options().one_time_key_packages => {}
+                    _ => _ = self.publish_key_packages().await?,
+                }
+                self.state.was_checked.cancel();
                 tokio::select! {
-                    () = self.state.used.notified() => Ok(()),
+                    () = self.state.used.notified() => {
+                        self.inbox().until_quiet(WELCOME_GAP).await;
+                        Ok(())
+                    }
                     old = self.key_packages_are_old() => old,
                 }
             };
@@ -344,6 +358,18 @@ impl KeyPackages<'_> {
                 }
             }
         }
+    }
+
+    /// Waits until a client that has just started can be invited. Fails if the gateway refuses it.
+    #[cfg(not(target_family = "wasm"))]
+    pub(crate) async fn until_published(&self) -> Result<(), Error> {
+        if self.inbox().checked_in().await.is_none() {
+            self.key_package_count().await?;
+        }
+        if self.inbox().connection_state() != crate::model::ConnectionState::CutOff {
+            self.state.was_checked.cancelled().await;
+        }
+        Ok(())
     }
 
     /// Waits until the published KeyPackages may be too old.

@@ -14,6 +14,7 @@ use futures::{
     FutureExt, StreamExt,
     stream::{self, FuturesUnordered},
 };
+use prost::Message;
 use service_kit::status::decode;
 use tokio::sync::mpsc;
 use tonic::Code;
@@ -22,12 +23,20 @@ use super::Context;
 use crate::{
     limits::{FOLLOW_BATCH_ENTRIES, LISTEN_STALL},
     model::CallError,
-    runtime::{sleep, timeout},
+    runtime::{Instant, sleep, sleep_until, timeout},
     transport::CallStream,
 };
 
-/// Groups that begin to be followed within this time are named in one call.
-const GATHERING: Duration = Duration::from_millis(5);
+/// Groups that begin to be followed less than this apart are named in one call, which waits for them for the longer time at most.
+const GATHERING: Duration = Duration::from_millis(20);
+const GATHERING_MAX: Duration = Duration::from_millis(800);
+/// While groups keep being added, as on a new device, the pause between two calls grows up to this.
+const CHANGE_PAUSE_MAX: Duration = Duration::from_millis(320);
+
+/// The most groups that wait for the next call.
+const GROUPS_PER_CALL: usize = 1000;
+/// A call takes no more groups beyond this size.
+const REQUEST_BYTES: usize = 256 * 1024;
 
 type Item = Result<SubscribeResponse, CallError>;
 
@@ -44,7 +53,7 @@ pub(crate) struct ListenHandle(mpsc::Sender<Subscriber>);
 impl ListenHandle {
     /// The other end is for [`Context::listen`].
     pub(super) fn new() -> (ListenHandle, NewSubscribers) {
-        let (to, new_subscribers) = mpsc::channel(FOLLOW_BATCH_ENTRIES);
+        let (to, new_subscribers) = mpsc::channel(GROUPS_PER_CALL);
         (ListenHandle(to), NewSubscribers(new_subscribers))
     }
 }
@@ -58,8 +67,21 @@ impl NewSubscribers {
         Some(std::iter::once(first).chain(self.waiting()).collect())
     }
 
+    async fn next_after(&mut self, time: Instant) -> Option<Vec<Subscriber>> {
+        if time > Instant::now() {
+            sleep_until(time).await;
+        }
+        self.next().await
+    }
+
     fn waiting(&mut self) -> impl Iterator<Item = Subscriber> {
-        std::iter::from_fn(|| self.0.try_recv().ok())
+        // A DeMLS group may name many branch entries, and a request has to stay within the gateway's limit.
+        let mut bytes = 0;
+        std::iter::from_fn(move || {
+            let next = (bytes < REQUEST_BYTES).then(|| self.0.try_recv().ok())??;
+            bytes += next.request.encoded_len();
+            Some(next)
+        })
     }
 }
 
@@ -89,8 +111,17 @@ impl Context<'_> {
     /// from its current position.
     pub(super) async fn listen(&self, mut new_subscribers: NewSubscribers) {
         while let Some(mut subscribers) = new_subscribers.next().await {
-            sleep(GATHERING).await;
-            subscribers.extend(new_subscribers.waiting());
+            let started = Instant::now();
+            while subscribers.len() < GROUPS_PER_CALL
+                && subscribers.iter().map(|of| of.request.encoded_len()).sum::<usize>() < REQUEST_BYTES
+            {
+                let count = subscribers.len();
+                sleep(GATHERING).await;
+                subscribers.extend(new_subscribers.waiting());
+                if subscribers.len() == count || started.elapsed() > GATHERING_MAX {
+                    break;
+                }
+            }
             let mut routes = Routes::default();
             if let Err(error) = self.listen_once(subscribers, &mut new_subscribers, &mut routes).await {
                 routes.fail(&error);
@@ -119,6 +150,7 @@ impl Context<'_> {
         // One change at a time, concurrently with delivery. Groups of an unreachable region retry constantly,
         // and must not delay the others.
         let (mut changing, mut unheard) = (FuturesUnordered::new(), Vec::new());
+        let (mut pause, mut paused_until) = (GATHERING, Instant::now());
         loop {
             if changing.is_empty() && !unheard.is_empty() {
                 changing.push(change(std::mem::take(&mut unheard), Vec::new()));
@@ -133,7 +165,10 @@ impl Context<'_> {
                     // The other groups stay subscribed.
                     routes.refuse(&numbers, &error);
                 },
-                Some(subscribers) = new_subscribers.next(), if changing.is_empty() => {
+                Some(subscribers) = new_subscribers.next_after(paused_until), if changing.is_empty() => {
+                    let now = Instant::now();
+                    pause = if now < paused_until + CHANGE_PAUSE_MAX / 4 { CHANGE_PAUSE_MAX.min(2 * pause) } else { GATHERING };
+                    paused_until = now + pause;
                     changing.push(change(routes.gone(), routes.add(subscribers)));
                 }
             }

@@ -4,14 +4,20 @@
 //! [`Dgroups`](super::dgroups::Dgroups) break this cycle: dropping the last of them stops the tasks that were
 //! started for it.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Mutex,
+};
 
 use futures::future::join_all;
 use group_log::{GroupId, dimls::DgroupId};
 use tokio::sync::Notify;
 
 use super::{Client, Retries, listen::ListenHandle, lock};
-use crate::runtime::Task;
+use crate::runtime::{Task, yield_now};
+
+/// After starting so many groups, the supervisor lets the app's calls go first.
+const GROUPS_PER_TURN: usize = 16;
 
 /// The purpose of a task. Each job has at most one task.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +38,7 @@ enum Job {
 pub(super) struct Supervisor {
     state: Mutex<State>,
     /// A group has changed, or is new.
-    pub(super) changed: Notify,
+    changed: Notify,
 }
 
 #[derive(Default)]
@@ -42,12 +48,22 @@ struct State {
     runs: usize,
     /// Set while `runs` is not 0.
     listener: Option<ListenHandle>,
+    /// The groups that have changed since the supervisor last looked at them.
+    to_check: BTreeSet<GroupId>,
 }
 
 impl Supervisor {
     /// Whether tasks follow the MLS and DeMLS groups.
     pub(super) fn is_running(&self) -> bool {
         lock(&self.state).runs > 0
+    }
+
+    pub(super) fn note_change(&self, group: &GroupId) {
+        let mut state = lock(&self.state);
+        if state.runs > 0 {
+            state.to_check.insert(group.clone());
+            self.changed.notify_waiters();
+        }
     }
 
     /// Starts the task of a DiMLS group. It does not depend on [`Running`].
@@ -73,6 +89,15 @@ impl Supervisor {
 }
 
 impl State {
+    /// A task may end just after its group has changed, so the groups of all finished ones are included.
+    fn take_groups_to_check(&mut self) -> BTreeSet<GroupId> {
+        let finished = self.tasks.iter().filter_map(|(job, task)| match job {
+            Job::Logged(group) if task.is_finished() => Some(group.clone()),
+            _ => None,
+        });
+        std::mem::take(&mut self.to_check).into_iter().chain(finished).collect()
+    }
+
     fn take(&mut self, matches: impl Fn(&Job) -> bool) -> Vec<Task> {
         self.tasks.extract_if(.., |job, _| matches(job)).map(|(_, task)| task).collect()
     }
@@ -130,6 +155,7 @@ impl Client {
         let mut state = lock(&self.inner.supervisor.state);
         state.runs += 1;
         if state.runs == 1 {
+            self.inbox().begin_check_in();
             let ((handle, subscribers), [upkeep, listener, groups]) =
                 (ListenHandle::new(), [(); 3].map(|()| self.clone()));
             state.listener = Some(handle);
@@ -169,9 +195,18 @@ async fn keep_timelines(client: Client) {
 /// Starts a task for each group that has to be followed. Never returns.
 async fn supervise_groups(client: Client) {
     let supervisor = &client.inner.supervisor;
+    let mut has_listed = false;
     loop {
         let changed = supervisor.changed.notified();
-        for group in client.group_ids().unwrap_or_default() {
+        let mut groups = lock(&supervisor.state).take_groups_to_check();
+        if !has_listed && let Ok(all) = client.group_ids() {
+            groups.extend(all);
+            has_listed = true;
+        }
+        for (index, group) in groups.into_iter().enumerate() {
+            if index % GROUPS_PER_TURN == GROUPS_PER_TURN - 1 {
+                yield_now().await;
+            }
             let job = Job::Logged(group.clone());
             let has_finished = lock(&supervisor.state).tasks.get(&job).map(Task::is_finished);
             // A member that has lost its position gets one task to resync.

@@ -135,14 +135,24 @@ impl Timelines<'_> {
         if self.has_asked_for_time() {
             return Ok(());
         }
-        let (work, asked, asked_ms) = (self.state, Instant::now(), self.now_ms());
+        let asked = (Instant::now(), self.now_ms());
         let answer = timeout(TIME_WAIT, self.transport().get_time(GetTimeRequest {})).await.ok();
         let is_unsupported = matches!(&answer, Some(Err(error)) if error.code == Code::Unimplemented);
-        let answer = answer.and_then(Result::ok);
+        self.note_time(asked, answer.and_then(Result::ok).map(|answer| answer.now_ms), is_unsupported)
+    }
+
+    /// A request for the time has ended. It was made at `asked`, by the monotonic and the wall clock.
+    pub(super) fn note_time(
+        &self,
+        (asked, asked_ms): (Instant, u64),
+        answer: Option<u64>,
+        is_unsupported: bool,
+    ) -> Result<(), Error> {
+        let work = self.state;
         // A device that was suspended meanwhile has an old answer.
         let answer =
             answer.filter(|_| service_time::is_current(true, asked.elapsed(), (asked_ms, self.now_ms())));
-        let offset = answer.map(|answer| service_time::offset_ms(asked_ms, asked.elapsed(), answer.now_ms));
+        let offset = answer.map(|answer| service_time::offset_ms(asked_ms, asked.elapsed(), answer));
         let changed = offset.filter(|offset| work.clock_offset_ms.swap(*offset, Relaxed) != *offset);
         *lock(&work.time_request) = Some((offset.is_some() || is_unsupported, Instant::now(), self.now_ms()));
         if let Some(offset) = changed {
@@ -193,6 +203,7 @@ impl Timelines<'_> {
     /// Never returns.
     pub(super) async fn keep_erasing_expired(&self) {
         let mut next_expiry = self.state.next_expiry.subscribe();
+        self.inbox().checked_in().await;
         // Before the first expiring message arrives, which a fast clock would hide.
         _ = self.check_clock().await;
         loop {

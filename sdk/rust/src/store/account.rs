@@ -18,6 +18,27 @@ pub(crate) fn set_version(db: &Connection, version: u64) -> Result<(), StoreErro
     Ok(())
 }
 
+/// Like [`version`], for the read positions.
+pub(crate) fn positions_version(db: &Connection) -> Result<Option<u64>, StoreError> {
+    let stored: Option<[u8; 8]> =
+        db.query_row("SELECT positions_version FROM identity", [], |row| row.get(0))?;
+    Ok(stored.map(u64::from_be_bytes))
+}
+
+pub(crate) fn set_positions_version(db: &Connection, version: u64) -> Result<(), StoreError> {
+    db.execute(
+        "UPDATE identity SET positions_version = ?1 WHERE positions_version IS NOT ?1",
+        [version.to_be_bytes()],
+    )?;
+    Ok(())
+}
+
+/// Makes the next start read the account.
+pub(crate) fn forget_versions(db: &Connection) -> Result<(), StoreError> {
+    db.execute("UPDATE identity SET account_version = zeroblob(8), positions_version = NULL", [])?;
+    Ok(())
+}
+
 pub(crate) fn is_blocked(db: &Connection, person: &[u8]) -> Result<bool, StoreError> {
     Ok(db.prepare_cached("SELECT 1 FROM blocked WHERE person = ?1")?.exists([person])?)
 }

@@ -179,7 +179,9 @@ pub(crate) fn keep_newest(db: &Connection, group: &AnyGroupId, kept: u64) -> Res
     let (all, mut deleted) = (usage(db, group)?, 0);
     for class in LEAST_VALUABLE_FIRST {
         let surplus = all[class as usize].count.saturating_sub(kept);
-        deleted += delete(db, group, class, &least_needed(db, group, class, surplus, i64::MIN)?)?;
+        if surplus > 0 {
+            deleted += delete(db, group, class, &least_needed(db, group, class, surplus, i64::MIN)?)?;
+        }
     }
     Ok(deleted)
 }

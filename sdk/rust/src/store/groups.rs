@@ -94,9 +94,16 @@ pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError>
     let mut query = db.prepare("SELECT id FROM namespaces WHERE group_id = ?1")?;
     let ids: Vec<i64> = query.query_map([group.as_bytes()], |row| row.get(0))?.collect::<Result<_, _>>()?;
     ids.into_iter().try_for_each(|id| namespace::delete(db, NamespaceId(id)))?;
-    for table in
-        ["groups", "intents", "demls_records", "branch_entries", "late_messages", "group_names", "notices"]
-    {
+    for table in [
+        "groups",
+        "outlines",
+        "intents",
+        "demls_records",
+        "branch_entries",
+        "late_messages",
+        "group_names",
+        "notices",
+    ] {
         db.execute(&format!("DELETE FROM {table} WHERE group_id = ?1"), [group.as_bytes()])?;
     }
     super::timeline::forget(db, &group.into())?;

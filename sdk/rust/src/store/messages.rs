@@ -202,6 +202,11 @@ pub(crate) fn mark_for_resend(db: &Connection, group: &GroupId, id: &MessageId) 
     Ok(())
 }
 
+pub(crate) fn has_resends(db: &Connection, group: &GroupId) -> Result<bool, StoreError> {
+    let query = "SELECT 1 FROM messages INDEXED BY messages_to_resend WHERE group_id = ?1 AND resend";
+    Ok(db.prepare_cached(query)?.exists([group.as_bytes()])?)
+}
+
 /// Unmarks the oldest message that is to be sent again. Returns the outbox item that repeats it.
 pub(crate) fn take_resend(db: &Connection, group: &GroupId) -> Result<Option<OutboxItem>, StoreError> {
     let mut query = db.prepare_cached(

@@ -34,6 +34,7 @@ pub(crate) mod messages;
 pub(crate) mod namespace;
 pub(crate) mod notices;
 pub(crate) mod outbox;
+pub(crate) mod outlines;
 pub(crate) mod pages;
 mod records;
 pub(crate) mod rows;
@@ -57,7 +58,7 @@ use std::{
     time::Duration,
 };
 
-use rusqlite::{Connection, OpenFlags, TransactionBehavior};
+use rusqlite::{Connection, OpenFlags, TransactionBehavior, config::DbConfig};
 
 pub use self::{
     branch_entries::Verdict,
@@ -221,6 +222,8 @@ fn configure(db: &Connection, wait: Duration) -> Result<(), StoreError> {
     db.busy_timeout(wait)?;
     // Reading one message of a DeMLS group uses more statements than the default of 16.
     db.set_prepared_statement_cache_capacity(192);
+    // Otherwise SQLite compiles a statement again whenever its LIMIT is bound.
+    db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     // Exclusive from the first access on, so that two processes never work on one state. The log then needs no `-shm` file.
     db.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
     db.pragma_update(None, "synchronous", "FULL")?;

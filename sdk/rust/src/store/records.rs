@@ -531,6 +531,11 @@ impl GroupRecord {
         self.fork.as_ref().map_or(Some(self.state_id()), ForkRecord::current)
     }
 
+    /// Like [`stands_in`](Self::stands_in), if this client is a member and can continue.
+    pub(crate) fn active_state(&self) -> Option<StateId> {
+        self.stands_in().filter(|_| self.status == Status::Active && !self.has_lost_its_place())
+    }
+
     /// What became of the pending commit that leads to `state`, if it was the last one.
     pub(crate) fn resolution_of(&self, state: StateId) -> Option<Resolution> {
         self.resolved.as_ref().filter(|resolved| resolved.state_id() == state).map(|r| r.resolution.clone())

@@ -8,7 +8,7 @@ use crate::model::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 12] = [
+const VERSIONS: [&str; 13] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -349,6 +349,28 @@ const VERSIONS: [&str; 12] = [
     -- Whether the app asks the user about invitations, and what has to be added to this device's clock to get the service's time.
     ALTER TABLE identity ADD COLUMN asks INTEGER NOT NULL DEFAULT 0;
     ALTER TABLE identity ADD COLUMN clock_offset_ms INTEGER NOT NULL DEFAULT 0;
+    ",
+    "
+    -- See store::outlines. A group gets its row when it is next loaded.
+    CREATE TABLE outlines (group_id BLOB PRIMARY KEY, state_id BLOB NOT NULL, outline BLOB NOT NULL);
+    -- The version of the account whose read positions were last applied.
+    ALTER TABLE identity ADD COLUMN positions_version BLOB;
+    -- A lookup in a table without rowids reads every long row that it passes, and a row is long at a quarter of a page.
+    CREATE TABLE group_records (group_id BLOB PRIMARY KEY, record BLOB NOT NULL);
+    INSERT INTO group_records SELECT group_id, record FROM groups;
+    DROP TABLE groups;
+    ALTER TABLE group_records RENAME TO groups;
+    CREATE TABLE state_values (
+        namespace INTEGER NOT NULL REFERENCES namespaces (id) ON DELETE CASCADE,
+        key BLOB NOT NULL,
+        value BLOB NOT NULL,
+        PRIMARY KEY (namespace, key)
+    );
+    INSERT INTO state_values SELECT namespace, key, value FROM key_values;
+    DROP TABLE key_values;
+    ALTER TABLE state_values RENAME TO key_values;
+    -- Erasing a message rewrites one leaf of the index for each of its words.
+    INSERT INTO search (search, rank) VALUES ('pgsz', 980);
     ",
 ];
 

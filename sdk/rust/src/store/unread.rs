@@ -43,8 +43,10 @@ pub(crate) fn key_of(group: &AnyGroupId, stream: Option<&[u8]>) -> u64 {
 
 /// How many of the messages up to the local number `last` are unread, up to [`MAX_UNREAD_COUNT`].
 pub(crate) fn count(db: &Connection, group: &AnyGroupId, last: i64, now_ms: u64) -> Result<u32, StoreError> {
+    // Reads only indexes, and none of the messages.
     let count = "SELECT count(*) FROM (SELECT 1 FROM messages INDEXED BY unread_messages
-                 WHERE group_id = ?1 AND is_unread AND seq <= ?4 AND coalesce(expires_ms, -1) NOT BETWEEN 0 AND ?3 LIMIT ?2)";
+                 WHERE group_id = ?1 AND is_unread AND seq <= ?4
+                   AND seq NOT IN (SELECT seq FROM messages INDEXED BY expiring_messages WHERE expires_ms BETWEEN 0 AND ?3 AND group_id = ?1) LIMIT ?2)";
     Ok(db
         .prepare_cached(count)?
         .query_row(params![group.key(), MAX_UNREAD_COUNT, clamp(now_ms), last], |row| row.get(0))?)

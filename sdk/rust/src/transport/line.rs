@@ -14,6 +14,7 @@ use group_log::ClientId;
 pub(crate) use service_kit::channel::Channel;
 use service_kit::{
     clock::SystemClock,
+    keepalive,
     net::SharedNetwork,
     tls::{Credentials, Files, TlsNetwork, public_client_network},
 };
@@ -25,7 +26,7 @@ use tonic::{
 
 use crate::{
     error::Error,
-    limits::{CALL_TIMEOUT, CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL},
+    limits::{CALL_TIMEOUT, CONNECT_TIMEOUT},
     model::{CallError, DeviceProof},
 };
 
@@ -76,11 +77,8 @@ impl Line {
         let plain = whole.replacen("https://", "http://", 1);
         let endpoint = Endpoint::from_shared(plain).map_err(|e| invalid(e.to_string()))?;
         let network = if secure { security.over(network)? } else { network };
-        let endpoint = endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_while_idle(true);
-        let channel = Channel::lazy(&endpoint, network);
+        let channel =
+            Channel::lazy(&endpoint.connect_timeout(CONNECT_TIMEOUT), keepalive::for_client(network));
         let proof = if secure { Proof::Shown(security.clone()) } else { Proof::Claimed(client.to_bytes()) };
         Ok(Line { channel, proof, device: Arc::default() })
     }

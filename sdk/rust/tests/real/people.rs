@@ -289,6 +289,31 @@ async fn a_member_without_rights_makes_the_removal_that_an_admin_made_on_a_lost_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_branch_is_read_and_its_removal_holds_although_members_have_new_leaves() {
+    let company = Company::start(2).await;
+    let [stalker, cy] = company.phones(["stalker", "cy"]).await;
+    let ann = company.device("ann", "phone", 1).await;
+    let group = group_of(GroupKind::Demls, &ann, &[&stalker, &cy]).await;
+
+    company.cut();
+    ann.remove(&group, &[id("stalker")]).await.unwrap();
+    ann.send(&group, "from the ship").await.unwrap();
+    stalker.rejoin(&group).await.unwrap();
+    cy.rejoin(&group).await.unwrap();
+    let running = cy.start();
+    company.heal();
+    until("cy has read the branch", || {
+        cy.page(&group, None, 9).unwrap().iter().any(|of| of.body == b"from the ship")
+    })
+    .await;
+    cy.send(&group, "only for ann").await.unwrap();
+    assert!(matches!(stalker.sync(&group).await.unwrap().status, mls_client::Status::Left(_)));
+    assert!(stalker.page(&group, None, 9).unwrap().iter().all(|of| of.body != b"only for ann"));
+    running.stop().await;
+    company.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_year_with_a_stolen_phone_an_admin_who_leaves_and_a_deleted_account_across_a_partition() {
     let company = Company::start(2).await;
     let [ann, stolen, dan] = company.phones(["ann", "bob", "dan"]).await;

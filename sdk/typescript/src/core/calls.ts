@@ -10,15 +10,17 @@ import { SILENCE_MS } from "../gateway.js"
 import { type Call, toInfo } from "./protocol.js"
 import type { Input } from "./types.js"
 
-/** Messages of one stream that the core has been given and has not read. */
-const WINDOW = 64
+/** Messages of one stream that the core has been given and has not read. It stores them together. */
+const WINDOW = { messages: 512, bytes: 4 << 20 }
 const TOKEN_PAUSE_MS = 100
 /** How the subscription of one group ends when this client is out of it or has lost its place. The core tells that as `left` or `missed`. */
 const TOLD_BY_CORE = ["PERMISSION_DENIED", "GROUP_CLOSED", "PRUNED", "CURSOR_AHEAD", "CURSOR_MISMATCH"]
 
 interface Running {
   readonly stop: AbortController
-  unread: number
+  /** The size of each such message. */
+  readonly unread: number[]
+  unreadBytes: number
   wake?: () => void
 }
 
@@ -40,7 +42,7 @@ export class Calls {
   ) {}
 
   async make(call: Call): Promise<void> {
-    const running: Running = { stop: new AbortController(), unread: 0 }
+    const running: Running = { stop: new AbortController(), unread: [], unreadBytes: 0 }
     this.#running.set(call.call, running)
     this.#newest = call.call
     try {
@@ -67,7 +69,7 @@ export class Calls {
   consumed(call: number, messages: number): void {
     const running = this.#running.get(call)
     if (!running) return
-    running.unread -= messages
+    for (const bytes of running.unread.splice(0, messages)) running.unreadBytes -= bytes
     running.wake?.()
   }
 
@@ -115,9 +117,11 @@ export class Calls {
       if (isMessage(request, ListenRequestSchema) && request.listenId.length > 0) this.#listening = answers.catch(() => {})
       for await (const answer of (await answers).message) {
         clearTimeout(timer)
-        this.#answer(call, toBinary(method.output, answer))
-        running.unread++
-        while (running.unread >= WINDOW && !signal.aborted) {
+        const bytes = toBinary(method.output, answer)
+        this.#answer(call, bytes)
+        running.unread.push(bytes.length)
+        running.unreadBytes += bytes.length
+        while ((running.unread.length >= WINDOW.messages || running.unreadBytes >= WINDOW.bytes) && !signal.aborted) {
           await new Promise<void>((resolve) => {
             running.wake = resolve
           })

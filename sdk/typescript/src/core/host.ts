@@ -1,26 +1,20 @@
 // Runs the core on a store and a transport. What a step has written is stored before anything that it has said is passed on.
-//
-// The store has the key "identity" with the format, and an SQLite database in blocks: "block/" and the block's number in 8 hex digits.
-import { create, fromBinary, toBinary } from "@bufbuild/protobuf"
 import type { Transport } from "@connectrpc/connect"
-import { IdentitySchema } from "../../gen/concordat/client/v1/state_pb.js"
-import { concat, isEqual, nameOf, toBytes } from "../bytes.js"
+import { concat, toBytes } from "../bytes.js"
 import { ConcordatError, STATE_UNWRITABLE, toConcordatError } from "../error.js"
 import { Backoff } from "../gateway.js"
 import type { ClientOptions } from "../options.js"
 import { clientIdOf } from "../people.js"
 import type { Store } from "../store.js"
 import { Calls } from "./calls.js"
-import { type Instance, instantiate } from "./instance.js"
-import { type Core, closedError, problem, type Step, type Tell, toError } from "./protocol.js"
+import { instantiate } from "./instance.js"
+import { OPENING, pageKey } from "./layout.js"
+import { decodeOpening } from "./opening.js"
+import { type Core, closedError, problem, type Tell, toError } from "./protocol.js"
+import type { Instance, Report } from "./runner.js"
+import { checked, openStored } from "./stored.js"
 import type { Input, Output, Request } from "./types.js"
 
-const FORMAT = 2
-const BLOCK = "block/"
-/** Never has a value. Deleting anything makes a store drop the old values that it may still have. */
-const ERASED = "erased"
-
-const keyOf = (block: number) => BLOCK + block.toString(16).padStart(8, "0")
 /** The core takes whole numbers only. */
 const whole = (number: number, least: number, most = Number.MAX_SAFE_INTEGER) => Math.min(Math.max(Math.ceil(number), least), most)
 
@@ -32,11 +26,20 @@ export class Host implements Core {
   readonly #asked = new Map<number, { resolve(value: unknown): void; reject(error: Error): void }>()
   #instance: Instance | undefined
   #lastNumber = 0
-  #inputs: Input[] = []
+  #isOpen = false
+  readonly #inputs: Input[] = []
+  /** Inputs wait while the core works, so that it takes them in one step. */
+  #isStepping = false
   #unstored = new Map<string, Uint8Array | undefined>()
+  /** False if `#unstored` is only a checkpoint. */
+  #hasNews = false
+  /** What the store is writing. */
+  #writing = new Map<string, Uint8Array | undefined>()
   /** What waits for `#unstored`. */
   #held: Output[] = []
   #storing: Promise<void> | undefined
+  /** A write has failed, and is about to be repeated. */
+  #isPausing = false
   #closing: Promise<void> | undefined
 
   private constructor(store: Store, transport: Transport, { token }: ClientOptions, tell: Tell) {
@@ -63,28 +66,39 @@ export class Host implements Core {
 
   async #open(options: ClientOptions): Promise<void> {
     const id = toBytes(clientIdOf(options))
-    const stored = await this.#store.get("identity")
-    const identity = stored ? fromBinary(IdentitySchema, stored) : create(IdentitySchema, { format: FORMAT, clientId: id, engine: "openmls" })
-    const refuse = (why: string) => new ConcordatError("STATE_UNKNOWN", `this state ${why}`)
-    if (identity.format !== FORMAT) throw refuse(`has format ${identity.format}, and this version reads up to ${FORMAT}: use a newer one`)
-    if (!isEqual(identity.clientId, id)) throw refuse(`is that of ${nameOf(identity.clientId)}, not of ${nameOf(id)}: choose another state`)
-    const blocks = await this.#store.list(BLOCK)
-    if (blocks.some(([key], number) => key !== keyOf(number)) || (stored && blocks.length === 0)) {
-      throw new ConcordatError("STATE_DAMAGED", "a part of this state is missing: restore it from a copy, or begin with a new one")
-    }
+    const { size, changes } = await openStored(this.#store, id)
+    this.#unstored = new Map(changes)
     const settings = {
       id,
       patienceMs: whole(options.patienceMs ?? 30_000, 0),
       keyPackages: whole(options.keyPackages ?? 20, 0, 2 ** 31),
       keyLifetimeMs: options.keyLifetimeMs === undefined ? undefined : whole(options.keyLifetimeMs, 1),
-      keptMessages: whole(options.keptMessages ?? 10_000, 1),
+      keptMessages: whole(options.keptMessages ?? 100_000, 1),
       asks: options.invitations === "ask",
       accountKey: options.accountKey,
     }
-    if (!stored && (id.length < 1 || id.length > 128)) throw new ConcordatError("MALFORMED", `a client's id has 1 to 128 bytes, not ${id.length}`)
-    if (!stored) this.#unstored.set("identity", toBinary(IdentitySchema, identity))
-    this.#instance = await instantiate((step) => this.#take(step))
-    await this.#ask((number) => ({ type: "open", number, file: concat(blocks.map(([, block]) => block)), settings }))
+    const read = (first: number, count: number) => this.#read(Array.from({ length: count }, (_, index) => first + index))
+    const numbers = decodeOpening(size, await this.#store.get(OPENING))
+    const prefetched = { numbers, pages: await this.#read(numbers) }
+    this.#instance = await instantiate({ size, prefetched, read, report: (report) => this.#take(report) }, this.#stopped.signal)
+    await this.#ask((number) => ({ type: "open", number, settings }))
+    this.#isOpen = true
+  }
+
+  /** The core is in the middle of a step, and cannot do anything else until it has these pages. */
+  async #read(numbers: number[]): Promise<Uint8Array> {
+    const keys = numbers.map(pageKey)
+    for (const backoff = new Backoff(); ; await backoff.pause(0, this.#stopped.signal)) {
+      this.#stopped.signal.throwIfAborted()
+      try {
+        const pages = await Promise.all(keys.map((key) => this.#unstored.get(key) ?? this.#writing.get(key) ?? this.#store.get(key)))
+        return concat(pages.map(checked))
+      } catch (cause) {
+        this.#stopped.signal.throwIfAborted()
+        const error = this.#failStore("read", cause)
+        if (error.reason === "STATE_DAMAGED" || !this.#isOpen) void this.#stop(error)
+      }
+    }
   }
 
   async request(request: Request): Promise<unknown> {
@@ -111,41 +125,54 @@ export class Host implements Core {
   }
 
   #give(input: Input): void {
-    if (this.#inputs.push(input) > 1) return
-    queueMicrotask(() => {
-      const inputs = this.#inputs
-      this.#inputs = []
-      this.#instance?.step(inputs)
-    })
+    if (this.#inputs.push(input) === 1) queueMicrotask(() => this.#step())
   }
 
-  #take(step: Step): void {
+  #step(): void {
+    if (this.#isStepping || this.#inputs.length === 0) return
+    this.#isStepping = true
+    this.#instance?.step(this.#inputs.splice(0))
+  }
+
+  #take(step: Report): void {
     if (this.#stopped.signal.aborted) return
     if ("crash" in step) {
       const error = new ConcordatError("INTERNAL", `the client has crashed (${step.crash}); its state is intact: close it, and connect again`)
       this.#tell(problem(error))
       return void this.#stop(error)
     }
-    for (const [number, block] of step.blocks) this.#unstored.set(keyOf(number), block)
-    if (step.erases) this.#unstored.set(ERASED, undefined)
+    this.#isStepping = false
+    this.#step()
+    for (const [key, value] of step.changes) this.#unstored.set(key, value)
+    this.#hasNews ||= step.isNew
     for (const output of step.outputs) this.#held.push(output)
+    if (this.#isPausing && !this.#hasNews) this.#passOnWithoutStore()
     this.#storing ??= Promise.resolve().then(() => this.#storeAndPassOn())
   }
 
   async #storeAndPassOn(): Promise<void> {
     const backoff = new Backoff()
     while (this.#held.length > 0 || this.#unstored.size > 0) {
-      const [changes, outputs] = [this.#unstored, this.#held]
+      const [changes, outputs, hasNews] = [this.#unstored, this.#held, this.#hasNews]
+      this.#writing = changes
       this.#unstored = new Map()
       this.#held = []
+      this.#hasNews = false
       try {
         if (changes.size > 0) await this.#store.write(changes)
       } catch (cause) {
         if (this.#stopped.signal.aborted) break
         this.#unstored = new Map([...changes, ...this.#unstored])
-        this.#held = this.#refuse([...outputs, ...this.#held], cause)
+        this.#hasNews ||= hasNews
+        this.#held = [...outputs, ...this.#held]
+        if (this.#hasNews) this.#held = this.#refuse(this.#held, this.#failStore("written", cause))
+        else this.#passOnWithoutStore()
+        this.#isPausing = true
         await backoff.pause(0, this.#stopped.signal)
+        this.#isPausing = false
         continue
+      } finally {
+        this.#writing = new Map()
       }
       backoff.reset()
       if (!this.#stopped.signal.aborted) for (const output of outputs) this.#passOn(output)
@@ -153,13 +180,23 @@ export class Host implements Core {
     this.#storing = undefined
   }
 
-  /** Nobody is kept waiting for a store that fails. Returns what is still to be told once it works again. */
-  #refuse(outputs: Output[], cause: unknown): Output[] {
+  /** Nothing depends on a checkpoint, so a full disk does not keep the user from reading. */
+  #passOnWithoutStore(): void {
+    for (const output of this.#held.splice(0)) this.#passOn(output)
+  }
+
+  /** Nobody is kept waiting for a store that fails. */
+  #failStore(how: "read" | "written", cause: unknown): ConcordatError {
     const found = toConcordatError(cause)
-    const message = `the state cannot be written: ${found.message}; check the disk and its free space`
+    const message = `the state cannot be ${how}: ${found.message}; check the disk and its free space`
     const error = found.reason === "STATE_DAMAGED" ? found : new ConcordatError(STATE_UNWRITABLE, message, {}, true, 0, { cause })
     this.#tell(problem(error))
     this.#rejectAll(error)
+    return error
+  }
+
+  /** Returns what is still to be told once the store works again. */
+  #refuse(outputs: Output[], error: ConcordatError): Output[] {
     return outputs.filter((output) => {
       if (output.type === "call") this.#calls.fail(output.call, error)
       else if (output.type === "cancel") this.#calls.cancel(output.call)
@@ -187,7 +224,6 @@ export class Host implements Core {
 
   async #stop(error: ConcordatError): Promise<void> {
     this.#stopped.abort(error)
-    this.#instance?.stop()
     this.#instance = undefined
     this.#calls.cancelAll()
     this.#rejectAll(error)

@@ -1,13 +1,11 @@
 // What the host adds to the messages of the core, whose types are generated.
 import { ConcordatError } from "../error.js"
-import type { Step as CoreStep, ErrorInfo, Output, Request } from "./types.js"
+import type { ErrorInfo, Output, Request } from "./types.js"
 
 /** What every tab learns. `restarted`: the core runs anew, in this tab or in another one. */
 export type News = Extract<Output, { type: "view" | "event" }> | { type: "problem"; error: ErrorInfo } | { type: "restarted" }
 
 export type Call = Extract<Output, { type: "call" }>
-
-export type Step = CoreStep | { crash: string }
 
 export type Tell = (news: News) => void
 

@@ -504,7 +504,7 @@ outbox: number, };
  */
 export type GroupStatus = "joining" | "member" | "left" | "removed" | "closed" | "refused";
 
-export type Input = { "type": "open", number: number, file: Uint8Array, settings: Settings, } | { "type": "request", number: number, request: Request, } | { "type": "answer", call: number, message: Uint8Array, } | { "type": "end", call: number, failure: CallFailure | undefined, };
+export type Input = { "type": "open", number: number, settings: Settings, } | { "type": "request", number: number, request: Request, } | { "type": "answer", call: number, message: Uint8Array, } | { "type": "end", call: number, failure: CallFailure | undefined, };
 
 /**
  * An item that may be new, changed, moved or gone.
@@ -731,11 +731,7 @@ asks: boolean, accountKey: Uint8Array | undefined, };
 
 export type Step = {
 /**
- * Of the state file, by their number.
- */
-blocks: Array<[number, Uint8Array]>,
-/**
- * What these blocks had before must not stay readable.
+ * What this step has overwritten in the state must not stay readable.
  */
 erases: boolean, outputs: Array<Output>,
 /**

@@ -8,7 +8,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let [module, folder] = &arguments[..] else { return Err("usage: bindings MODULE FOLDER".into()) };
     let mut bindgen = wasm_bindgen_cli_support::Bindgen::new();
     bindgen.input_path(module).out_name("core").no_modules(true)?.omit_default_module_path(true);
-    bindgen.remove_name_section(true).remove_producers_section(true);
+    // Profilers need the names of functions.
+    bindgen.remove_name_section(env::var_os("KEEP_NAMES").is_none()).remove_producers_section(true);
     bindgen.generate(folder)?;
     let folder = Path::new(folder);
     let compressed = zstd::bulk::compress(&fs::read(folder.join("core_bg.wasm"))?, 19)?;

@@ -16,7 +16,7 @@ use super::Account;
 use crate::{
     client::{Client, Retries},
     error::Error,
-    limits::{CREATOR_HEAD_START, OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL},
+    limits::{CREATOR_HEAD_START, OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL, WELCOME_GAP},
     model::{AnyGroupId, MemberId},
     runtime::{sleep, timeout},
     store::{GroupRecord, account, conversations},
@@ -121,6 +121,7 @@ impl Account<'_> {
                 }
             }
             _ = timeout(UPKEEP_INTERVAL, versions.changed()).await;
+            self.inbox().until_quiet(WELCOME_GAP).await;
         }
     }
 
@@ -143,11 +144,14 @@ impl Account<'_> {
     /// account.
     pub(crate) fn doubt_account(&self) -> Result<(), Error> {
         self.state.version.send_modify(|_| ());
-        Ok(self.with_store(|store| account::set_version(store.db(), 0))?)
+        Ok(self.with_store(|store| account::forget_versions(store.db()))?)
     }
 
     /// Reports daily that this device is in use, so that the service evicts another one first. Never returns.
     pub(crate) async fn keep_device_fresh(&self) {
+        if self.inbox().checked_in().await.is_some() {
+            sleep(OWN_GROUPS_INTERVAL).await;
+        }
         loop {
             let renewed = self.retry(|| self.transport().renew_device(RenewDeviceRequest {})).await;
             sleep(if renewed.is_err_and(|error| error.is_temporary()) {

@@ -6,17 +6,18 @@ use std::collections::BTreeMap;
 
 use concordat_proto::gateway::v1::{ReadRecordsRequest, WriteRecordRequest};
 use prost::Message;
+use tokio::sync::watch;
 use tonic::Code;
 
 use super::{Account, marks::SealingKey};
 use crate::{
     client::{Retries, Scope, lock},
     error::Error,
-    limits::{READ_POSITION_PAUSE, READ_POSITION_WAIT, READ_POSITIONS_PER_RECORD},
+    limits::{CHECK_IN_WAIT, READ_POSITION_PAUSE, READ_POSITION_WAIT, READ_POSITIONS_PER_RECORD},
     model::{CallError, ConnectionState, StoreError},
     runtime::{sleep, timeout},
     store::{
-        conversations,
+        account, conversations,
         unread::{self, Position},
     },
 };
@@ -114,17 +115,32 @@ impl Account<'_> {
 
     /// Like [`exchange_now`](Self::exchange_now), but only if this device has something to share.
     pub(crate) async fn share_now(&self) {
-        let has_read = self
-            .with_store(|store| conversations::unshared(store.db()))
-            .is_ok_and(|groups| !groups.is_empty());
-        if has_read || self.has_names_to_share().unwrap_or(false) {
+        if self.has_anything_to_share() {
             self.exchange_now().await;
         }
+    }
+
+    fn has_anything_to_share(&self) -> bool {
+        self.with_store(|store| conversations::unshared(store.db())).is_ok_and(|groups| !groups.is_empty())
+            || self.has_names_to_share().unwrap_or(false)
+    }
+
+    /// Whether a client that has just started has nothing to exchange, because the account has not changed since it last ran.
+    async fn is_exchanged(&self, versions: &mut watch::Receiver<Option<u64>>) -> bool {
+        let stored = || self.with_store(|store| account::positions_version(store.db())).ok().flatten();
+        if self.has_anything_to_share() || stored().is_none() {
+            return false;
+        }
+        _ = timeout(CHECK_IN_WAIT, versions.wait_for(Option::is_some)).await;
+        let announced = *versions.borrow_and_update();
+        announced.is_some() && announced == stored()
     }
 
     /// Applies the read positions of this person's other devices, and shares those of this one. Returns whether all were shared for good.
     pub(crate) async fn exchange_read_positions(&self) -> Result<bool, Error> {
         let _exchanging = self.state.exchanging.lock().await;
+        let versions = self.state.version.subscribe();
+        let version = *versions.borrow();
         let Some(mut records) = Records::<Positions>::read(self, PREFIX).await? else { return Ok(true) };
         let known = Vec::from_iter(records.all.values().flat_map(|(_, positions)| &positions.all));
         if !known.is_empty() {
@@ -132,6 +148,9 @@ impl Account<'_> {
                 .write_timeline(|db| unread::apply(db, &known))?
                 .into_iter()
                 .for_each(|group| self.client.announce(group, Scope::Timeline));
+        }
+        if let Some(version) = version.filter(|_| versions.has_changed().is_ok_and(|is| !is)) {
+            self.with_store(|store| account::set_positions_version(store.db(), version))?;
         }
         let unshared = self.with_store(|store| conversations::unshared(store.db()))?;
         // The only device has nobody to share with, and the service need not learn what it has read.
@@ -177,9 +196,14 @@ impl Account<'_> {
     /// Exchanges read positions whenever the account has changed or the user has read something. Never returns.
     pub(crate) async fn keep_exchanging(&self) {
         let (mut versions, mut pause) = (self.state.version.subscribe(), READ_POSITION_PAUSE);
+        let mut is_exchanged = self.is_exchanged(&mut versions).await;
         loop {
-            versions.borrow_and_update();
-            let exchanged = self.exchange_read_positions().await;
+            let exchanged = if std::mem::take(&mut is_exchanged) {
+                Ok(true)
+            } else {
+                versions.borrow_and_update();
+                self.exchange_read_positions().await
+            };
             let is_done = exchanged
                 .inspect_err(|error| tracing::debug!(%error, "read positions are not shared now"))
                 .unwrap_or(false);

@@ -149,9 +149,7 @@ impl GroupDriver<'_> {
             entry.author.as_ref() == Some(me)
                 && matches!(entry.item, Item::Content(Content::Application { .. }))
         });
-        let all = self.with_durability(durability(are_own_messages), |work| {
-            batch.iter().try_for_each(|followed| work.apply(followed, me))
-        });
+        let all = self.with_durability(durability(are_own_messages), |work| work.apply_all(batch, me));
         let Err(error) = all else { return Ok(()) };
         if batch.len() > 1 {
             return batch.iter().try_for_each(|one| self.apply_batch(std::slice::from_ref(one)));
@@ -239,12 +237,11 @@ impl GroupDriver<'_> {
     }
 
     pub(super) async fn subscribe(&self) -> Result<CallStream<SubscribeResponse>, Error> {
-        Ok(self.transport().subscribe(self.subscription()?).await?)
+        Ok(self.transport().subscribe(self.subscription(self.record()?)?).await?)
     }
 
     /// The request that follows the group from this client's position.
-    fn subscription(&self) -> Result<SubscribeRequest, Error> {
-        let record = self.record()?;
+    fn subscription(&self, record: GroupRecord) -> Result<SubscribeRequest, Error> {
         let branch_cursor =
             record.fork.as_ref().and_then(|fork| fork.delivered.as_ref()).map(|last| BranchCursor {
                 gateway_id: last.gateway.to_vec().into(),
@@ -295,10 +292,11 @@ impl GroupDriver<'_> {
         handle: &ListenHandle,
         backoff: &mut Backoff,
     ) -> Result<(), Error> {
-        self.upload_undecided().await?;
+        Box::pin(self.upload_undecided()).await?;
         self.learn_provenance().await?;
-        let mut progress = Progress::new(&self.record()?);
-        let mut stream = self.subscribe_shared(handle, self.subscription()?).await?;
+        let record = self.record()?;
+        let (mut progress, request) = (Progress::new(&record), self.subscription(record)?);
+        let mut stream = self.subscribe_shared(handle, request).await?;
         loop {
             let first = tokio::select! {
                 biased;
@@ -306,7 +304,7 @@ impl GroupDriver<'_> {
                 () = self.until_invitation_loses_state() => None,
             };
             let Some(first) = first else { return Ok(()) };
-            self.process_batch(first, &mut stream, &mut progress).await?;
+            Box::pin(self.process_batch(first, &mut stream, &mut progress)).await?;
             backoff.reset();
             if !self.follows() {
                 return Ok(());

@@ -6,22 +6,34 @@
 use std::collections::BTreeSet;
 
 use concordat_proto::{gateway::v1::GetLogEndsRequest, log::v1::CanonicalCursor};
+use futures::future::join_all;
 use group_log::GroupId;
 
 use super::GroupDriver;
 use crate::{
-    client::Context,
+    client::{Client, Context, Retries, listen::ListenHandle},
+    error::Error,
     limits::{LOG_ENDS_PER_CALL, STREAM_PROGRESS_WAIT},
     runtime::{Instant, timeout_at},
     store::{GroupRecord, Status, branch_entries},
 };
 
+impl Client {
+    /// Reads all groups that have changed on one stream, and returns the groups that are then current. Call
+    /// [`sync`](Client::sync) for each of the others, which also reports what is wrong with it.
+    pub async fn catch_up_together(&self) -> Result<BTreeSet<GroupId>, Error> {
+        Ok(self.context(Retries::Never).current_groups(&self.group_ids()?).await)
+    }
+}
+
 impl Context<'_> {
     /// Returns those of `groups` in which every entry from before the call is applied.
-    pub(crate) async fn current_groups(&self, groups: &[GroupId]) -> BTreeSet<GroupId> {
+    async fn current_groups(&self, groups: &[GroupId]) -> BTreeSet<GroupId> {
         let ends = self.log_ends(groups).await;
         if self.client.inner.supervisor.is_running() {
             self.wait_for_stream(&ends).await;
+        } else {
+            Box::pin(self.read_on_one_stream(&ends)).await;
         }
         let mut current = BTreeSet::new();
         for (group, end) in ends {
@@ -46,20 +58,41 @@ impl Context<'_> {
         ends
     }
 
+    /// Follows the groups that are behind, until they are at their ends.
+    async fn read_on_one_stream(&self, ends: &[(&GroupId, CanonicalCursor)]) {
+        let behind = ends.iter().filter(|(group, end)| self.driver(group).entries_until(end) > 0);
+        let drivers: Vec<_> = behind.map(|(group, _)| self.driver(group)).collect();
+        let (handle, subscribers) = ListenHandle::new();
+        let mut following = Vec::new();
+        for driver in &drivers {
+            following.push(async { driver.follow_once(&handle, &mut self.backoff()).await });
+        }
+        tokio::select! {
+            biased;
+            _ = join_all(following) => {}
+            () = self.listen(subscribers) => {}
+            () = self.wait_for_stream(ends) => {}
+        }
+    }
+
     /// The stream of a running client is delivering the backlog already, so reading would download it twice.
     /// Groups take turns on that stream, so the wait continues while any of them gets closer to its end.
     async fn wait_for_stream(&self, ends: &[(&GroupId, CanonicalCursor)]) {
         let total = || -> u128 {
             ends.iter().map(|(group, end)| u128::from(self.driver(group).entries_until(end))).sum()
         };
-        let (mut missing, mut deadline) = (total(), Instant::now() + STREAM_PROGRESS_WAIT);
+        // The more is missing, the longer storing a batch may take, and the more a second download would cost.
+        let wait_for =
+            |missing: u128| Instant::now() + STREAM_PROGRESS_WAIT * (1 + missing / 100).min(10) as u32;
+        let mut missing = total();
+        let mut deadline = wait_for(missing);
         for (group, end) in ends {
             while timeout_at(deadline, self.driver(group).reached(end)).await.is_err() {
                 let before = std::mem::replace(&mut missing, total());
                 if missing >= before {
                     return;
                 }
-                deadline = Instant::now() + STREAM_PROGRESS_WAIT;
+                deadline = wait_for(missing);
             }
         }
     }

@@ -24,6 +24,7 @@ mod roles;
 mod run;
 mod sync;
 mod transient;
+mod unloaded;
 mod unseen_removal;
 mod upkeep;
 mod upload;
@@ -276,7 +277,7 @@ impl<'c> GroupDriver<'c> {
         if let Some(state) = lock(&self.groups().states).get(self.group) {
             state.changed.notify_waiters();
         }
-        self.client.inner.supervisor.changed.notify_waiters();
+        self.client.inner.supervisor.note_change(self.group);
     }
 }
 

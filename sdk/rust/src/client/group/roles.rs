@@ -60,7 +60,7 @@ impl GroupDriver<'_> {
     }
 
     pub(super) fn shared_name(&self) -> Result<Option<String>, Error> {
-        self.with(|work| Ok(work.shown_name().map(|name| name.text)))
+        Ok(self.base()?.shown_name().map(|name| name.text))
     }
 
     async fn change_roles(&self, change: RoleChange) -> Result<(), Error> {

@@ -20,7 +20,8 @@ impl GroupDriver<'_> {
         self.record().is_ok_and(|record| record.takes_part() && !record.has_lost_its_place())
     }
 
-    /// Follows the group and completes its pending work, until this client is no longer a member.
+    /// Follows the group and completes its pending work, until this client is no longer a member. What it rarely does is boxed, because
+    /// every group has this future in memory.
     pub(crate) async fn run_group(&self, handle: &ListenHandle) {
         tokio::select! {
             () = self.follow( handle) => {}
@@ -38,16 +39,18 @@ impl GroupDriver<'_> {
                     changed.await;
                     continue;
                 }
-                Ok(record) if record.has_lost_its_place() => self.resync_after_jitter().await,
+                Ok(record) if record.has_lost_its_place() => Box::pin(self.resync_after_jitter()).await,
                 Ok(record) if !record.takes_part() => return,
                 Ok(_) => match self.follow_once(handle, &mut backoff).await {
-                    Err(Error::Call(error)) if error.branch_lost().is_some() => self.wait_to_be_added().await,
+                    Err(Error::Call(error)) if error.branch_lost().is_some() => {
+                        Box::pin(self.wait_to_be_added()).await
+                    }
                     Err(Error::Call(error)) if error.removed_at().is_some() => {
-                        self.unless_removed(Err(error.into())).await
+                        Box::pin(self.unless_removed(Err(error.into()))).await
                     }
                     Err(error) if error.is_out_of_place() => {
                         tracing::debug!(%error, "a group can not be followed from here");
-                        self.resync_after_jitter().await
+                        Box::pin(self.resync_after_jitter()).await
                     }
                     Err(Error::Call(error)) if error.is_deleted() => self.find_deleted(&error),
                     followed => followed,
@@ -124,7 +127,8 @@ impl GroupDriver<'_> {
         loop {
             let changed = state.changed.notified();
             decisions.borrow_and_update();
-            match self.drive(Goal::Everything).await {
+            let is_at_rest = self.is_at_rest().unwrap_or(false);
+            match if is_at_rest { Ok(()) } else { Box::pin(self.drive(Goal::Everything)).await } {
                 Ok(()) => {
                     backoff.reset();
                     changed.await;

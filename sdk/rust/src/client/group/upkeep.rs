@@ -5,19 +5,15 @@ use std::time::Duration;
 
 use concordat_proto::gateway::v1::Mode;
 use group_log::GroupId;
-use openmls::{prelude::MlsGroup, treesync::LeafNodeSource};
 
 use super::GroupDriver;
 use crate::{
     client::Client,
     error::Error,
-    groups::common::{
-        identity::{CLOCK_MARGIN, KEY_PACKAGE_LIFETIME},
-        is_large,
-    },
-    limits::{FIRST_UPDATE_SPREAD, UPKEEP_INTERVAL},
+    groups::common::identity::KEY_PACKAGE_LIFETIME,
+    limits::{FIRST_UPDATE_SPREAD, LARGE_GROUP_MEMBERS, UPKEEP_INTERVAL},
     runtime::sleep,
-    store::Status,
+    store::{Status, outlines::Outline},
 };
 
 /// How often a client rotates its keys. The default suits personal devices.
@@ -85,10 +81,10 @@ impl GroupDriver<'_> {
         if record.status != Status::Active || is_busy {
             return Ok(None);
         }
-        let Some((public, made_ms)) = self.look(keys_of)? else { return Ok(None) };
+        let Outline { leaf_key: public, leaf_made_ms: made_ms, members, .. } = self.outline(&record)?;
         let mut first_update = None;
         if made_ms.is_some() {
-            first_update = self.until_first_update(record.first_update_ms, now)?;
+            first_update = self.until_first_update(members.len(), record.first_update_ms, now)?;
         }
         // Ignores a time from a clock that was ahead.
         let since = match record.keys_since_ms.filter(|since| *since <= now) {
@@ -101,20 +97,25 @@ impl GroupDriver<'_> {
         };
         if now - since >= self.keys().longest_ms(&public) || first_update == Some(Duration::ZERO) {
             // A commit on a branch would most likely lose, and be made again.
-            if record.may_branch() && self.read_branches().await? != Some(Mode::Ordered) {
+            if record.may_branch() && Box::pin(self.read_branches()).await? != Some(Mode::Ordered) {
                 return Ok(None);
             }
-            return self.update().await.map(|_| None);
+            return Box::pin(self.update()).await.map(|_| None);
         }
         Ok(first_update)
     }
 
     /// Until a member has committed, the parent nodes above its leaf are blank, and every commit encrypts to
     /// it separately. `None` in a group so small that this does not matter.
-    fn until_first_update(&self, drawn: Option<u64>, now: u64) -> Result<Option<Duration>, Error> {
-        let Some(members) = self.look(|mls| is_large(mls).then(|| mls.members().count()))? else {
+    fn until_first_update(
+        &self,
+        members: usize,
+        drawn: Option<u64>,
+        now: u64,
+    ) -> Result<Option<Duration>, Error> {
+        if members < LARGE_GROUP_MEMBERS {
             return Ok(None);
-        };
+        }
         let spread = FIRST_UPDATE_SPREAD.as_millis() as u64 * members as u64;
         // Ignores a time from a clock that was ahead.
         let due = drawn.filter(|due| *due <= now + spread).unwrap_or_else(|| now + self.rng().below(spread));
@@ -123,18 +124,6 @@ impl GroupDriver<'_> {
         }
         Ok(Some(Duration::from_millis(due.saturating_sub(now))))
     }
-}
-
-/// The public key of this client's leaf, and its creation time if the leaf states one.
-fn keys_of(mls: &MlsGroup) -> Option<(Vec<u8>, Option<u64>)> {
-    let (leaf, public) = (mls.own_leaf_node()?, mls.member_at(mls.own_leaf_index())?.encryption_key);
-    let made_ms = match leaf.leaf_node_source() {
-        LeafNodeSource::KeyPackage(lifetime) => {
-            Some(lifetime.not_before().saturating_add(CLOCK_MARGIN.as_secs()).saturating_mul(1000))
-        }
-        _ => None,
-    };
-    Some((public, made_ms))
 }
 
 #[cfg(test)]

@@ -57,11 +57,15 @@ impl Inbox<'_> {
     }
 
     pub(super) fn note_failed_attempt(&self, error: &CallError) {
+        self.give_up_check_in();
         self.change_connection(|known| known.after_failure(error));
     }
 
     pub(super) fn note_inbox_item(&self, item: &WatchInboxResponse) {
-        self.change_connection(|known| known.after_item(item.reach()));
+        self.note_check_in(item);
+        if item.key_packages.is_none() {
+            self.change_connection(|known| known.after_item(item.reach()));
+        }
     }
 
     /// A DiMLS group has reached the gateway before the inbox tried again. Its messages are sent from now on, so

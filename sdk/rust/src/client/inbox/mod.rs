@@ -1,10 +1,15 @@
 //! [`Inbox`] receives what is addressed to this client rather than to a group, above all Welcomes.
 
+mod check_in;
 mod connection;
 mod watch;
 mod welcome_queues;
 
-use std::{ops::Deref, sync::Mutex, time::Duration};
+use std::{
+    ops::Deref,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use concordat_proto::{
     gateway::v1::{AckWelcomesRequest, ListenRequest, ListenResponse, WatchWelcomesRequest, listen_response},
@@ -18,11 +23,11 @@ use futures::{
 use group_log::GroupId;
 use tonic::Code;
 
-use self::{connection::Connection, welcome_queues::WelcomeQueues};
+use self::{check_in::CheckIn, connection::Connection, welcome_queues::WelcomeQueues};
 use super::{Client, Context};
 use crate::{
     error::Error,
-    limits::{CALL_TIMEOUT, INBOX_READS},
+    limits::{CALL_TIMEOUT, INBOX_READS, WELCOME_BURST_WAIT, WELCOME_STALL, WELCOME_WAIT},
     model::CallError,
     runtime::timeout,
     transport::CallStream,
@@ -46,6 +51,10 @@ pub(crate) struct Inbox<'a> {
 #[derive(Default)]
 pub(super) struct InboxState {
     connection: Mutex<Connection>,
+    check_in: tokio::sync::watch::Sender<CheckIn>,
+    /// Changes when the inbox stream begins or ends a Welcome. Each has a clone of `processing` meanwhile.
+    activity: tokio::sync::watch::Sender<()>,
+    processing: Arc<()>,
 }
 
 impl<'a> Inbox<'a> {
@@ -68,22 +77,40 @@ impl Client {
     ///
     /// Welcomes from a region that the gateway cannot reach stay in the inbox for a later call.
     pub async fn join_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
-        self.inbox().join_waiting(quiet).await
+        let inbox = self.inbox();
+        inbox.join_waiting(until_silent(inbox.watch_welcomes().await?, quiet)).await
     }
 }
 
 impl Inbox<'_> {
-    async fn join_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
-        let joined = self.process_waiting(quiet).await?;
+    /// Processes the pending Welcomes. A running client leaves them to its inbox stream, and only asks whether any are left.
+    pub(crate) async fn sync(&self) -> Result<(), Error> {
+        if !self.client.inner.supervisor.is_running() {
+            return self.client.join_waiting(WELCOME_WAIT).await.map(drop);
+        }
+        self.until_quiet(WELCOME_WAIT).await;
+        self.join_waiting(stream::empty().boxed()).await.map(drop)
+    }
+
+    /// Returns when the inbox stream has had no Welcome for `quiet`, or has stalled.
+    pub(super) async fn until_quiet(&self, quiet: Duration) {
+        let mut activity = self.state.activity.subscribe();
+        let wait = || if Arc::strong_count(&self.state.processing) > 1 { WELCOME_STALL } else { quiet };
+        _ = timeout(WELCOME_BURST_WAIT, async { while timeout(wait(), activity.changed()).await.is_ok() {} })
+            .await;
+    }
+
+    async fn join_waiting(&self, coming: CallStream<PendingWelcome>) -> Result<Vec<GroupId>, Error> {
+        let joined = self.process_waiting(coming).await?;
         if !joined.is_empty() {
             self.key_packages().replenish_key_packages().await?;
         }
         Ok(joined)
     }
 
-    async fn process_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
+    async fn process_waiting(&self, coming: CallStream<PendingWelcome>) -> Result<Vec<GroupId>, Error> {
         let mut queues = WelcomeQueues::new(|welcome| self.process_welcome(welcome).boxed());
-        let mut read = queues.read(until_silent(self.watch_welcomes().await?, quiet), |_| false).await;
+        let mut read = queues.read(coming, |_| false).await;
         queues.drain_unless_stalled().await;
         for _ in 0..INBOX_READS {
             // A quiet stream may only be slow, so ask the gateway for the remaining Welcomes.

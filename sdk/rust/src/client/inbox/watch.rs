@@ -1,6 +1,8 @@
 //! The inbox stream of a running client: Welcomes, transient messages, and news of revoked members and of the
 //! account.
 
+use std::sync::Arc;
+
 use concordat_proto::{
     gateway::v1::{WatchInboxRequest, watch_inbox_response::Event as InboxEvent},
     log::v1::PendingWelcome,
@@ -15,7 +17,9 @@ use super::{Inbox, welcome_queues::WelcomeQueues};
 use crate::{
     client::{Client, counters::Tally},
     error::Error,
+    limits::TIME_WAIT,
     model::CallError,
+    runtime::Instant,
     transport::CallStream,
 };
 
@@ -44,10 +48,13 @@ impl Inbox<'_> {
 
     async fn receive(&self, backoff: &mut Backoff) -> Result<(), Error> {
         let watch = async {
-            let request = WatchInboxRequest { cursor: None, with_account: true, with_reach: true };
+            let asked = (Instant::now(), self.now_ms());
             let open = || {
+                let check_in = self.is_checking_in();
+                let request =
+                    WatchInboxRequest { cursor: None, with_account: true, with_reach: true, check_in };
                 self.transport()
-                    .watch_inbox(request.clone())
+                    .watch_inbox(request)
                     .inspect_err(|error| self.note_failed_attempt(error))
                     .boxed()
             };
@@ -55,6 +62,10 @@ impl Inbox<'_> {
             let inbox = inbox.inspect(move |item| match item {
                 Ok(item) => {
                     has_answered = true;
+                    if item.now_ms != 0 && asked.0.elapsed() < TIME_WAIT {
+                        // The offset holds in memory even if it cannot be stored.
+                        _ = client.timelines().note_time(asked, Some(item.now_ms), false);
+                    }
                     client.inbox().note_inbox_item(item);
                     if item.account_version != 0 {
                         client.account().note_version(item.account_version);
@@ -104,9 +115,15 @@ impl Inbox<'_> {
 
     /// Processes a Welcome, however long its shard is unavailable.
     async fn keep_processing(&self, welcome: PendingWelcome) -> Result<(), Error> {
-        let mut backoff = self.backoff();
+        let (mut backoff, mut processing) = (self.backoff(), Some(Arc::clone(&self.state.processing)));
+        self.state.activity.send_replace(());
         loop {
-            match self.process_welcome(welcome.clone()).await {
+            let taken = self.process_welcome(welcome.clone()).await;
+            // Nobody waits for the retries.
+            if processing.take().is_some() {
+                self.state.activity.send_replace(());
+            }
+            match taken {
                 Err(Error::Call(error)) if error.is_temporary() => {
                     tracing::debug!(%error, "a Welcome is not taken in now; trying again");
                     self.pause(&mut backoff, error.retry_after).await;

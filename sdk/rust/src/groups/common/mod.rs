@@ -11,6 +11,7 @@ mod leaves;
 mod membership;
 pub(crate) mod name;
 pub(crate) mod open;
+pub(crate) mod outline;
 mod plan;
 pub(crate) mod provider;
 pub(crate) mod roles;

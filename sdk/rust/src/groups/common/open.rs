@@ -55,6 +55,10 @@ impl OpenGroups {
         self.0.truncate(kept);
     }
 
+    pub(crate) fn contains(&self, group: &GroupId) -> bool {
+        self.0.iter().any(|(id, ..)| id == group)
+    }
+
     pub(crate) fn clear(&mut self) {
         self.0.clear();
     }

@@ -20,14 +20,19 @@ use crate::store::epoch_secrets::{EpochSecrets, FIELD};
 
 pub(super) struct MessageProvider<'a> {
     crypto: &'a RustCrypto,
-    /// About as many bytes as will be written, so that no growing buffer leaves copies of secrets behind.
-    capacity: usize,
+    /// About as many bytes as will be written, so that no growing buffer leaves copies of secrets behind. `None` if nothing is
+    /// serialized, because the next message does that.
+    capacity: Option<usize>,
     written: RefCell<Option<EpochSecrets>>,
 }
 
 impl<'a> MessageProvider<'a> {
-    pub(super) fn new(crypto: &'a RustCrypto, before: &EpochSecrets) -> Self {
-        MessageProvider { crypto, capacity: before.len() + (16 << 10), written: RefCell::default() }
+    pub(super) fn new(crypto: &'a RustCrypto, before: &EpochSecrets, defers: bool) -> Self {
+        MessageProvider {
+            crypto,
+            capacity: (!defers).then(|| before.len() + (16 << 10)),
+            written: RefCell::default(),
+        }
     }
 
     /// The secrets after the message, if it has changed them.
@@ -83,7 +88,8 @@ impl StorageProvider<CURRENT_VERSION> for MessageProvider<'_> {
         _: &K,
         all_epochs: &V,
     ) -> Result<(), Error> {
-        let text = all_epochs.serialize(LastField(Vec::with_capacity(self.capacity)))?;
+        let Some(capacity) = self.capacity else { return Ok(()) };
+        let text = all_epochs.serialize(LastField(Vec::with_capacity(capacity)))?;
         self.written.replace(Some(EpochSecrets::new(text)));
         Ok(())
     }

@@ -31,6 +31,10 @@ pub(crate) struct GroupWork {
     pub(crate) mls: Option<MlsGroup>,
     /// The secrets of the current epoch, if they have changed and the provider has no newer ones.
     secrets: Option<EpochSecrets>,
+    /// Another message of this epoch follows in this transaction. Serializing the secrets costs more than decrypting, so it is left to that one.
+    pub(crate) defers_secrets: bool,
+    /// `mls` has used keys that `secrets` still contains. Such a group cannot be saved.
+    has_stale_secrets: bool,
     old: Option<StoredGroup>,
 }
 
@@ -87,7 +91,15 @@ impl GroupWork {
 
     fn of(group: &GroupId, stored: StoredGroup, provider: Provider, mls: Option<MlsGroup>) -> Self {
         let base = Base::new(group.clone(), stored.record.clone(), stored.outbox.clone());
-        GroupWork { base, provider, mls, secrets: None, old: Some(stored) }
+        GroupWork {
+            base,
+            provider,
+            mls,
+            secrets: None,
+            defers_secrets: false,
+            has_stale_secrets: false,
+            old: Some(stored),
+        }
     }
 
     /// Begins with a new state of a group. `old` is what the store holds of the group; it is replaced, except for what waits to be
@@ -100,13 +112,24 @@ impl GroupWork {
         old: Option<GroupWork>,
     ) -> Self {
         let base = Base::begin(group, record, old.as_deref());
-        GroupWork { base, provider, mls: Some(mls), secrets: None, old: old.and_then(|work| work.old) }
+        GroupWork {
+            base,
+            provider,
+            mls: Some(mls),
+            secrets: None,
+            defers_secrets: false,
+            has_stale_secrets: false,
+            old: old.and_then(|work| work.old),
+        }
     }
 
     /// Writes what has changed. Also returns what the next operation can go on with.
     pub(crate) fn save(mut self, db: &Connection) -> Result<(Saved, Option<OpenState>), Error> {
+        if self.has_stale_secrets {
+            return Err(Error::Protocol("the last message of a batch cannot be decrypted".into()));
+        }
         self.record.proposals_pending = self.mls.as_ref().is_some_and(MlsGroup::has_pending_proposals);
-        let GroupWork { base, provider, mls, mut secrets, old } = self;
+        let GroupWork { base, provider, mls, mut secrets, old, .. } = self;
         let values = provider.take_touched().then(|| {
             secrets = provider.take_epoch_secrets().or(secrets.take());
             provider.take_touched();
@@ -129,9 +152,11 @@ impl GroupWork {
     ) -> Option<T> {
         self.secrets = self.provider.take_epoch_secrets().or(self.secrets.take());
         let before = self.secrets.as_ref().or(self.old.as_ref().map(|old| &old.secrets))?;
-        let provider = MessageProvider::new(&self.provider.crypto().0, before);
+        let provider = MessageProvider::new(&self.provider.crypto().0, before, self.defers_secrets);
         let result = work(self.mls.as_mut()?, &provider);
-        self.secrets = provider.into_written().or(self.secrets.take());
+        let written = provider.into_written();
+        self.has_stale_secrets = written.is_none() && (self.has_stale_secrets || self.defers_secrets);
+        self.secrets = written.or(self.secrets.take());
         Some(result)
     }
 

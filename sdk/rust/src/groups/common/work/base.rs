@@ -129,6 +129,12 @@ impl Base {
         self.times.last().filter(|(of, _)| *of == seq).map(|(_, ms)| *ms)
     }
 
+    /// The record and the outbox, without the intents.
+    pub(crate) fn read(db: &Connection, group: &GroupId) -> Result<Option<Self>, model::StoreError> {
+        let Some(record) = crate::store::groups::read_record(db, group)? else { return Ok(None) };
+        Ok(Some(Base::new(group.clone(), record, outbox::read(db, &group.into())?)))
+    }
+
     /// Whether the user has asked to leave.
     pub(crate) fn is_leaving(&self) -> bool {
         self.intents.has(&Action::Leave)

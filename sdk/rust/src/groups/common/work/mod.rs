@@ -16,7 +16,7 @@ use std::{
     sync::Arc,
 };
 
-use group_log::{ClientId, GroupId};
+use group_log::{ClientId, Content, GroupId, fork::Item};
 use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
 use rusqlite::Connection;
@@ -78,6 +78,7 @@ impl<'a> Work<'a> {
     pub(crate) fn suspend(mut self, db: &Connection) -> Result<(Saved, Option<Open>), Error> {
         self.remember_keys(db)?;
         self.remember_peer(db)?;
+        self.store_outline(db)?;
         if !self.record.has_admin_history {
             self.note_admins()?;
         }
@@ -120,6 +121,22 @@ impl<'a> Work<'a> {
         self.heed_own_devices(notices, events, me);
         if self.record.state_id() != head {
             self.note_admins()?;
+        }
+        Ok(())
+    }
+
+    /// Applies consecutive entries. If this or saving fails, the caller has to apply them one at a time.
+    pub(crate) fn apply_all(&mut self, batch: &[Followed], me: &ClientId) -> Result<(), Error> {
+        for (index, followed) in batch.iter().enumerate() {
+            if let Work::Single(work) = self {
+                let epoch = work.record.epoch;
+                work.defers_secrets = batch.get(index + 1).is_some_and(|Followed { entry, .. }| {
+                    matches!(entry.item, Item::Content(Content::Application { .. }))
+                        && entry.epoch == epoch
+                        && entry.author.as_ref() != Some(me)
+                });
+            }
+            self.apply(followed, me)?;
         }
         Ok(())
     }
