@@ -34,3 +34,14 @@ test("a state of format 2 opens without a gateway: its groups of all kinds, and 
   }
   await ann.close()
 })
+
+test("a state of format 4 that a kill has left with its log opens whole", async () => {
+  const state = join(await newFolder(), "ann.state")
+  await copyFile(join(import.meta.dirname, "samples/format-4.state"), state)
+  const ann = await connect({ id: "ann", state, gateway: "http://127.0.0.1:1", patienceMs: 100 })
+  assert.equal(ann.groups.length, 3)
+  for (const group of ann.groups) {
+    assert.deepEqual((await group.timeline()).items.slice(-2).map(({ text }) => text), ["kept by format 2", "kept by format 4"])
+  }
+  await ann.close()
+})

@@ -73,10 +73,15 @@ async fn an_archive_of_version_1_opens_whole_and_a_changed_one_adds_nothing() {
 }
 
 #[tokio::test]
-async fn a_state_of_version_12_and_an_archive_of_version_2_open_whole() {
+async fn states_of_versions_12_and_13_and_an_archive_of_version_2_open_whole() {
+    assert_opens_whole(include_bytes!("../store/samples/version-12.state"));
+    assert_opens_whole(include_bytes!("../store/samples/version-13.state"));
+}
+
+fn assert_opens_whole(sample: &[u8]) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state");
-    fs::write(&path, include_bytes!("../store/samples/version-12.state")).unwrap();
+    fs::write(&path, sample).unwrap();
     let (bob, new) =
         (offline(Store::open(&path).unwrap(), "bob"), offline(Store::in_memory().unwrap(), "bob;device=new"));
     assert_eq!(

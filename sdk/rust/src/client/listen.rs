@@ -116,7 +116,7 @@ impl Context<'_> {
                 && subscribers.iter().map(|of| of.request.encoded_len()).sum::<usize>() < REQUEST_BYTES
             {
                 let count = subscribers.len();
-                sleep(GATHERING).await;
+                sleep(if count == 1 { GATHERING / 4 } else { GATHERING }).await;
                 subscribers.extend(new_subscribers.waiting());
                 if subscribers.len() == count || started.elapsed() > GATHERING_MAX {
                     break;

@@ -34,15 +34,16 @@ async fn sync(member: &Member) -> usize {
 }
 
 #[test]
-fn a_sync_reads_only_the_groups_that_have_changed() {
+fn a_sync_reads_the_groups_that_have_changed_on_one_stream() {
     simulate(async |service| {
         let ([ann, bob], groups) = six_groups(service).await;
         assert_eq!(sync(&bob).await, 0);
-        for group in &groups[..2] {
+        for group in &groups[..4] {
             ann.send(group, "news").await.unwrap();
-            assert_eq!(sync(&bob).await, 1);
-            assert_eq!(texts(&bob, group).len(), 1);
         }
+        let streams = bob.transport.listens.load(Relaxed);
+        assert_eq!((sync(&bob).await, bob.transport.listens.load(Relaxed)), (0, streams + 1));
+        assert!(groups[..4].iter().all(|group| texts(&bob, group).len() == 1));
     });
 }
 

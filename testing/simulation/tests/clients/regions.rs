@@ -299,6 +299,7 @@ fn far_groups_neither_delay_nor_reconnect_the_others() {
         }
 
         bob.transport.faults().change_delay = Duration::from_secs(3);
+        bob.transport.listens.store(0, Relaxed);
         let _running = bob.start();
         for count in 2..12 {
             sleep(Duration::from_millis(700)).await;

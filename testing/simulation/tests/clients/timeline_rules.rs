@@ -285,6 +285,8 @@ fn a_new_device_finds_the_names_of_its_groups_in_the_account_with_nobody_online(
         let group =
             laptop.create(NewGroup { name: Some("Design".into()), ..NewGroup::default() }).await.unwrap();
         group.flush().await.unwrap();
+        // A name is shared once it has been read in the log.
+        group.sync().await.unwrap();
         laptop.stop().await;
 
         let phone = running(service, "ann;device=2", 0).await;

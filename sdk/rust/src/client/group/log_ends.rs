@@ -38,7 +38,11 @@ impl Context<'_> {
         let mut current = BTreeSet::new();
         for (group, end) in ends {
             let driver = self.driver(group);
-            if driver.is_at(&end) && driver.learn_provenance().await.is_ok() {
+            // A stream may have been closed right after its last entry.
+            if driver.is_at(&end)
+                && driver.learn_provenance().await.is_ok()
+                && driver.limit_invitation(self.retries).await.is_ok()
+            {
                 driver.mark_checked();
                 current.insert(group.clone());
             }
