@@ -133,7 +133,7 @@ service_kit::settings! {
         #[arg(long, env = "CONCORDAT_ALLOW_ORIGIN", value_delimiter = ',', value_name = "ORIGIN")]
         pub allow_origin: Option<Vec<String>>,
         /// Send an empty message on an event stream that has been idle for this many seconds, so that proxies
-        /// keep it open; 0 disables heartbeats [default: 20].
+        /// keep it open; 0 disables heartbeats [default: 47].
         #[arg(long, env = "CONCORDAT_HEARTBEAT_SECONDS", value_name = "SECONDS")]
         pub heartbeat_seconds: Option<u32>,
         /// Public push services that may receive push notifications: HOST, HOST:PORT, *.DOMAIN, or * for any

@@ -2,7 +2,8 @@
 // bindings, and wasm/packed.ts with the module and its worker.
 import assert from "node:assert/strict"
 import { execFileSync } from "node:child_process"
-import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs"
+import { createHash } from "node:crypto"
+import { appendFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs"
 import { fileURLToPath } from "node:url"
 import { buildSync } from "esbuild"
 
@@ -11,7 +12,10 @@ const LINK =
   "link(module: WebAssembly.Module, pages: object, load: object): { beginStep(inputs: unknown[]): void; runStep(): void; endStep(): unknown }"
 const writeIndex = (hasCore, body) =>
   writeFileSync(here("wasm/index.ts"), `// @ts-nocheck\nexport const hasCore: boolean = ${hasCore}\nexport function ${LINK} {\n${body}\n}\n`)
-const writePacked = (text) => writeFileSync(here("wasm/packed.ts"), `export const packed: string = "${text}"\n`)
+function writePacked(text) {
+  writeFileSync(here("wasm/packed.ts"), `export const packed: string = "${text}"\n`)
+  appendFileSync(here("wasm/index.ts"), `export const packedHash: string = "${createHash("sha256").update(text).digest("hex")}"\n`)
+}
 mkdirSync(here("wasm"), { recursive: true })
 
 if (existsSync(here("../web/build.sh"))) {

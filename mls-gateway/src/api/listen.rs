@@ -176,6 +176,7 @@ impl Api {
             behind: BTreeSet::new(),
             steps: FuturesUnordered::new(),
             found: VecDeque::new(),
+            is_backlog: false,
             telling: None,
             told_all: false,
             until_caught_up,
@@ -242,6 +243,8 @@ struct Listener {
     /// What goes on for each group, and for the inbox.
     steps: FuturesUnordered<Pin<Box<dyn Future<Output = Step> + Send>>>,
     found: VecDeque<ListenResponse>,
+    /// They are of a group or an inbox that had not caught up.
+    is_backlog: bool,
     /// The group that these are of, until they are told.
     telling: Option<Telling>,
     told_all: bool,
@@ -291,7 +294,7 @@ impl Listener {
                 if let (Some(told), Some(Event::Entry(_) | Event::BranchEntry(_) | Event::Welcome(_))) =
                     (&mut self.told, &response.event)
                 {
-                    told.tell();
+                    told.tell(self.is_backlog);
                 }
                 return Some((Ok(response), self));
             }
@@ -402,6 +405,7 @@ impl Listener {
                 else {
                     return Ok(());
                 };
+                self.is_backlog = self.behind.contains(&place.serial);
                 for event in events {
                     let event = match event {
                         GroupEvent::Entry(entry) => {
@@ -430,6 +434,7 @@ impl Listener {
             }
             Step::Dropped => {}
             Step::Inbox(inbox, welcomes) => {
+                self.is_backlog = self.behind.contains(&INBOX);
                 if welcomes.is_empty() {
                     self.behind.remove(&INBOX);
                 }

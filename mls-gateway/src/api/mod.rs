@@ -331,7 +331,12 @@ impl Gateway for Api {
     ) -> Result<Response<Self::WatchWelcomesStream>, Status> {
         let who = self.principal(&request)?;
         let held = self.meter.client_streams.hold(&who.client)?;
-        let welcomes = self.watch(who.client.clone(), request.into_inner().cursor, None)?;
+        let welcomes = self.watch(
+            who.client.clone(),
+            wakeups::heard(request.extensions()),
+            request.into_inner().cursor,
+            None,
+        )?;
         Ok(Response::new(while_proven(&who, Self::holding(welcomes, held))))
     }
 

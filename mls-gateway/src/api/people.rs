@@ -151,11 +151,12 @@ impl People for Api {
     ) -> Result<Response<Self::WatchInboxStream>, Status> {
         let who = self.principal(&request)?;
         let held = self.meter.client_streams.hold(&who.client)?;
+        let heard = super::wakeups::heard(request.extensions());
         let pb::WatchInboxRequest { cursor, with_account, with_reach, check_in } = request.into_inner();
         let (account, versions) = with_account.then(|| watch::channel(0)).unzip();
         let response = |event| pb::WatchInboxResponse { event, ..Default::default() };
         let welcomes = self
-            .watch(who.client.clone(), cursor, account)?
+            .watch(who.client.clone(), heard, cursor, account)?
             .map_ok(move |found| response(found.welcome.map(Event::Welcome)));
         let signals =
             self.delivery.signals_for(who.client.clone()).map(move |event| Ok(response(Some(event))));

@@ -11,6 +11,7 @@ use concordat_proto::{
 use futures::{StreamExt, channel::mpsc, stream};
 use group_log::{ClientId, GroupId};
 use parking_lot::Mutex;
+use service_kit::net::Heard;
 use tokio::{sync::watch, time::sleep};
 use tonic::Status;
 
@@ -20,6 +21,7 @@ use crate::{
     error::GatewayError,
     limits::{INBOX_BATCHES_MAX, RETRY_PAUSE_MAX, SHARDS_MAX},
     metrics,
+    wakeups::Told,
 };
 
 /// A place in an inbox: how far each shard was read.
@@ -161,6 +163,7 @@ impl Inbox {
 /// A client that receives nothing but its Welcomes.
 struct Watcher {
     inbox: Inbox,
+    told: Option<Told>,
     found: vec::IntoIter<PendingWelcome>,
     is_over: bool,
 }
@@ -169,6 +172,9 @@ impl Watcher {
     async fn next(mut self: Box<Self>) -> Option<(Result<WatchWelcomesResponse, Status>, Box<Self>)> {
         while !self.is_over {
             if let Some(welcome) = self.found.next() {
+                if let Some(told) = &mut self.told {
+                    told.tell(self.inbox.is_behind && !self.inbox.has_skipped);
+                }
                 return Some((Ok(WatchWelcomesResponse { welcome: Some(welcome) }), self));
             }
             let drain = self.inbox.who.api.drain.begun();
@@ -192,15 +198,14 @@ impl Api {
     pub(super) fn watch(
         &self,
         client: ClientId,
+        heard: Heard,
         cursor: Option<InboxCursor>,
         account: Option<watch::Sender<u64>>,
     ) -> Result<Answers<WatchWelcomesResponse>, GatewayError> {
-        if let Some(wakeups) = &self.wakeups {
-            wakeups.came(&client);
-        }
+        let told = self.comes(&client, heard);
         let who = Arc::new(Who { api: self.clone(), client });
         let inbox = Inbox { account, ..Inbox::open(who, cursor.unwrap_or_default())? };
-        let watcher = Watcher { inbox, found: Vec::new().into_iter(), is_over: false };
+        let watcher = Watcher { inbox, told, found: Vec::new().into_iter(), is_over: false };
         Ok(Box::pin(stream::unfold(Box::new(watcher), Watcher::next)))
     }
 

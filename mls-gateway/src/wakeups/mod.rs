@@ -97,28 +97,32 @@ pub(crate) struct Told {
     client: ClientId,
     heard: Heard,
     last: Option<Instant>,
+    /// The same for what had waited for the device. One that closes the stream itself right after that has come for it.
+    last_backlog: Option<Instant>,
 }
 
 impl Told {
     /// A stream to a client over a connection.
     pub(crate) fn new(wakeups: Arc<Wakeups>, client: ClientId, heard: Heard) -> Self {
-        Self { wakeups, client, heard, last: None }
+        Self { wakeups, client, heard, last: None, last_backlog: None }
     }
 
     /// An entry or a Welcome goes out.
-    pub(crate) fn tell(&mut self) {
-        self.last = Some(Instant::now());
+    pub(crate) fn tell(&mut self, is_backlog: bool) {
+        *(if is_backlog { &mut self.last_backlog } else { &mut self.last }) = Some(Instant::now());
     }
 
     /// The device has asked for no more than this, and sees whether it is complete.
     pub(crate) fn is_complete(&mut self) {
-        self.last = None;
+        (self.last, self.last_backlog) = (None, None);
     }
 }
 
 impl Drop for Told {
     fn drop(&mut self) {
-        if self.last.is_some_and(|last| self.heard.at() < last + ARRIVAL_MAX) {
+        let heard = self.heard.at();
+        let backlog = self.last_backlog.filter(|told| heard < *told || heard.elapsed() >= ARRIVAL_MAX);
+        if self.last.max(backlog).is_some_and(|last| heard < last + ARRIVAL_MAX) {
             self.wakeups.call_at(self.client.clone(), Instant::now() + PARTING_PAUSE);
         }
     }
@@ -146,21 +150,33 @@ mod tests {
         let called = || !wakeups.agenda.lock().take(Instant::now() + PARTING_PAUSE).clients.is_empty();
 
         let mut told = open();
-        told.tell();
+        told.tell(false);
         advance(ARRIVAL_MAX * 20).await;
         drop(told);
         assert!(called(), "nothing was heard of it since");
 
         let mut told = open();
-        told.tell();
+        told.tell(false);
         advance(ARRIVAL_MAX).await;
         device.write_all(b"!").await.unwrap();
         server.read_u8().await.unwrap();
         drop(told);
         assert!(!called(), "it was there afterwards");
 
+        for case @ (is_backlog, silence, is_called) in [(true, 0, false), (true, 20, true), (false, 0, true)]
+        {
+            let mut told = open();
+            told.tell(is_backlog);
+            advance(ARRIVAL_MAX / 10).await;
+            device.write_all(b"!").await.unwrap();
+            server.read_u8().await.unwrap();
+            advance(ARRIVAL_MAX * silence).await;
+            drop(told);
+            assert_eq!(called(), is_called, "{case:?}");
+        }
+
         let mut told = open();
-        told.tell();
+        told.tell(false);
         told.is_complete();
         drop(told);
         drop(open());

@@ -2,6 +2,7 @@
 import { createGrpcWebTransport } from "@connectrpc/connect-web"
 import { Client, isOfFormat1 } from "./client.js"
 import { Host } from "./core/host.js"
+import { loadPacked } from "./core/packed.js"
 import type { Tell } from "./core/protocol.js"
 import { share } from "./core/tabs.js"
 import { requireSecureContext } from "./error.js"
@@ -37,6 +38,8 @@ export async function connect(options: ConnectOptions): Promise<Client> {
     .then((store) => isOfFormat1(store, options))
     .finally(() => unlocked.close())
   if (isAlone) return Client.open(await IndexedDbStore.open(state), transport, options)
+  // This tab may have to take over while it is offline.
+  await loadPacked()
   const lead = async (tell: Tell, abandoned: AbortSignal) => {
     const store = await IndexedDbStore.openUnlocked(state)
     // Another tab may have the lock from then on.

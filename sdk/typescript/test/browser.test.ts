@@ -120,6 +120,18 @@ test("a bundle for a worker does not load the WebAssembly module later", async (
   assert.ok(later.every(([, text]) => text.length < 1000))
 })
 
+test("a page opens its state although a deployment has deleted the WebAssembly module", async () => {
+  const page = await (await browser.newContext()).newPage()
+  await visit(page, "kim")
+  await page.evaluate(async () => {
+    await client.create()
+    while ((await (await caches.open("concordat-core")).keys()).length === 0);
+  })
+  await page.route("**/packed-*", (route) => route.fulfill({ status: 404 }))
+  await visit(page, "kim")
+  assert.equal(await page.evaluate(() => client.groups.length), 1)
+})
+
 test("a browser that can neither suspend WebAssembly nor start a worker opens its state again", async () => {
   const page = await (await browser.newContext()).newPage()
   await page.addInitScript("delete WebAssembly.Suspending; delete WebAssembly.promising; delete window.Worker")

@@ -32,7 +32,7 @@ pub(super) enum Action {
 pub(super) struct Schedule {
     side: Side,
     heard: Instant,
-    /// When to ask whether what was sent has arrived, and from when on any sign of the peer answers that.
+    /// From when on a sign of the peer shows that all that was sent has arrived, and when to ask for one at the latest.
     check: Option<(Instant, Instant)>,
     /// When the unanswered ping was due.
     pinged: Option<Instant>,
@@ -46,21 +46,22 @@ impl Schedule {
     pub(super) fn heard(&mut self, now: Instant) {
         let was_pinged = self.pinged.take().is_some();
         self.heard = now;
-        self.check = self.check.filter(|(_, arrival)| now < *arrival);
-        if let Some((due, _)) = self.check.as_mut().filter(|_| was_pinged) {
+        self.check = self.check.filter(|(arrival, _)| now < *arrival);
+        if let Some((_, latest)) = self.check.as_mut().filter(|_| was_pinged) {
             // A busy stream gets no more pings than this.
-            *due = now + QUIET;
+            *latest = now + QUIET;
         }
     }
 
     pub(super) fn sent(&mut self, frame: Frame, now: Instant) {
-        let (due, arrival) = match (self.side, frame) {
-            (Side::Server, Frame::Content) => (now + 2 * ARRIVAL_MAX, now + ARRIVAL_MAX),
+        let (arrival, latest) = match (self.side, frame) {
+            (Side::Server, Frame::Content) => (now + ARRIVAL_MAX, now + QUIET),
             (Side::Server, Frame::Heartbeat) if now >= self.heard + QUIET => (now, now),
-            (Side::Client, Frame::Content) => (now + QUIET, now),
+            (Side::Client, Frame::Content) => (now, now + QUIET),
             _ => return,
         };
-        self.check = Some(self.check.map_or((due, arrival), |old| (old.0.min(due), old.1.max(arrival))));
+        self.check =
+            Some(self.check.map_or((arrival, latest), |old| (old.0.max(arrival), old.1.min(latest))));
     }
 
     pub(super) fn pinged(&mut self, now: Instant) {
@@ -69,15 +70,18 @@ impl Schedule {
 
     pub(super) fn next(&self) -> (Instant, Action) {
         // The server's heartbeat comes first, then its ping, and only then the client's.
-        let (lag, timeout) = match self.side {
-            Side::Server => (1, QUIET),
-            Side::Client => (2, 2 * QUIET),
+        let (lag, patience, timeout) = match self.side {
+            Side::Server => (1, ARRIVAL_MAX, QUIET),
+            Side::Client => (2, QUIET, 2 * QUIET),
         };
         if let Some(pinged) = self.pinged {
             // On a slow link the ping waits behind what was sent before it.
             return (pinged.max(self.heard + QUIET) + timeout, Action::Close);
         }
         let idle = self.heard + IDLE_INTERVAL + Duration::from_secs(lag);
-        (self.check.map_or(idle, |(due, _)| due.min(idle)), Action::Ping)
+        (
+            self.check.map_or(idle, |(arrival, latest)| (arrival + patience).min(latest).min(idle)),
+            Action::Ping,
+        )
     }
 }

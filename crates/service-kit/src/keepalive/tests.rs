@@ -60,6 +60,12 @@ async fn a_delivery_finds_a_sleeping_device_within_20_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_busy_stream_is_pinged_every_10_seconds_and_right_after_its_end() {
+    let parts = Vec::from_iter([(0, SETTINGS)].into_iter().chain((0..24).map(|second| (second, MESSAGE))));
+    assert_eq!(run(Side::Server, &parts, 999).await, (vec![10, 20, 25, 73, 121], None));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_pings_when_a_call_is_not_answered() {
     let parts = [(0, &[1; PREFACE_BYTES][..]), (0, SETTINGS), (60, MESSAGE)];
     assert_eq!(run(Side::Client, &parts, 50).await, (vec![49, 70], Some(90)));

@@ -128,3 +128,12 @@ pub(crate) fn departed(db: &Connection, group: &GroupId) -> Result<Vec<Vec<u8>>,
     let mut query = db.prepare_cached("SELECT member FROM departures WHERE group_id = ?1")?;
     Ok(query.query_map([group.as_bytes()], |row| row.get(0))?.collect::<Result<_, _>>()?)
 }
+
+/// A client has joined in `epoch`. Departures in later epochs are those of a log that a restore has lost.
+pub(crate) fn limit_departures(db: &Connection, group: &GroupId, epoch: u64) -> Result<(), StoreError> {
+    db.execute(
+        "UPDATE departures SET epoch = ?2 WHERE group_id = ?1 AND epoch > ?2",
+        params![group.as_bytes(), clamp(epoch)],
+    )?;
+    Ok(())
+}

@@ -11,7 +11,7 @@ import { type Call, toInfo } from "./protocol.js"
 import type { Input } from "./types.js"
 
 /** Messages of one stream that the core has been given and has not read. It stores them together. */
-const WINDOW = { messages: 512, bytes: 4 << 20 }
+const WINDOW = { messages: 512, bytes: 1 << 20 }
 const TOKEN_PAUSE_MS = 100
 /** How the subscription of one group ends when this client is out of it or has lost its place. The core tells that as `left` or `missed`. */
 const TOLD_BY_CORE = ["PERMISSION_DENIED", "GROUP_CLOSED", "PRUNED", "CURSOR_AHEAD", "CURSOR_MISMATCH"]

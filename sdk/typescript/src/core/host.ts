@@ -15,6 +15,10 @@ import type { Instance, Report } from "./runner.js"
 import { checked, openStored } from "./stored.js"
 import type { Input, Output, Request } from "./types.js"
 
+const READS_AT_ONCE = 64
+/** Calls fail after so many, although they still take effect. */
+const READ_ATTEMPTS = 3
+
 /** The core takes whole numbers only. */
 const whole = (number: number, least: number, most = Number.MAX_SAFE_INTEGER) => Math.min(Math.max(Math.ceil(number), least), most)
 
@@ -88,15 +92,20 @@ export class Host implements Core {
   /** The core is in the middle of a step, and cannot do anything else until it has these pages. */
   async #read(numbers: number[]): Promise<Uint8Array> {
     const keys = numbers.map(pageKey)
-    for (const backoff = new Backoff(); ; await backoff.pause(0, this.#stopped.signal)) {
+    const [backoff, pages] = [new Backoff(), [] as Uint8Array[]]
+for (let failures = 0; ; await backoff.pause(0, this.#stopped.signal)) {
       this.#stopped.signal.throwIfAborted()
       try {
-        const pages = await Promise.all(keys.map((key) => this.#unstored.get(key) ?? this.#writing.get(key) ?? this.#store.get(key)))
-        return concat(pages.map(checked))
+        while (pages.length < keys.length) {
+          const read = async (key: string) => checked(this.#unstored.get(key) ?? this.#writing.get(key) ?? (await this.#store.get(key)))
+          pages.push(...(await Promise.all(keys.slice(pages.length, pages.length + READS_AT_ONCE).map(read))))
+        }
+        return concat(pages)
       } catch (cause) {
         this.#stopped.signal.throwIfAborted()
+        if (++failures < READ_ATTEMPTS) continue
         const error = this.#failStore("read", cause)
-        if (error.reason === "STATE_DAMAGED" || !this.#isOpen) void this.#stop(error)
+        if (error.reason === "STATE_DAMAGED" || !this.#isOpen) this.#giveUp(error)
       }
     }
   }
@@ -139,7 +148,8 @@ export class Host implements Core {
     if ("crash" in step) {
       const error = new ConcordatError("INTERNAL", `the client has crashed (${step.crash}); its state is intact: close it, and connect again`)
       this.#tell(problem(error))
-      return void this.#stop(error)
+      this.#giveUp(error)
+return
     }
     this.#isStepping = false
     this.#step()
@@ -220,6 +230,11 @@ export class Host implements Core {
   #rejectAll(error: ConcordatError): void {
     for (const { reject } of this.#asked.values()) reject(error)
     this.#asked.clear()
+  }
+
+  #giveUp(error: ConcordatError): void {
+    void this.#stop(error)
+    this.#tell({ type: "event", group: undefined, event: { type: "connection", state: "offline" } })
   }
 
   async #stop(error: ConcordatError): Promise<void> {

@@ -104,10 +104,12 @@ export class Pages {
     this.#before.clear()
     const isNew = patches.length > 0 || this.#size !== this.#sizeBefore
     this.#sizeBefore = this.#size
-    const isFull = this.#dirty.size >= DIRTY_PAGES || this.#log.bytes >= LOG_BYTES || this.#log.records >= LOG_RECORDS
+    const isFull = this.#dirty.size >= DIRTY_PAGES || this.#log.bytes >= Math.min(LOG_BYTES, 2 * this.#size) || this.#log.records >= LOG_RECORDS
     if (isFull || (wantsCheckpoint && (isNew || this.hasLog))) return { changes: this.#checkpoint(), isNew }
     if (!isNew) return { changes: [], isNew }
     const record = encodePatches(patches)
+    // As for a long message, the pages are hardly larger than their patches.
+    if (record.length > 0.75 * this.#changed.size * PAGE_BYTES) return { changes: this.#checkpoint(), isNew }
     this.#log = { records: this.#log.records + 1, bytes: this.#log.bytes + record.length }
     return { changes: [[logKey(this.#log.records - 1), record], this.#head()], isNew }
   }

@@ -2,8 +2,8 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use concordat_proto::gateway::v1::GetLogEndsRequest;
-use group_log::GroupKind;
+use concordat_proto::gateway::v1::{GetLogEndsRequest, ReadEntriesRequest, SubmitRequest};
+use group_log::{Content, Cursor, Entry, GroupKind};
 use mls_client::{GroupId, NewGroup, Status, Transport};
 
 use crate::{
@@ -118,5 +118,26 @@ fn a_sync_brings_the_messages_of_a_branch() {
         members[1].send(&group, "on a branch").await.unwrap();
         sync(&members[2]).await;
         assert!(texts(&members[2], &group).last().unwrap().contains("on a branch"));
+    });
+}
+
+#[test]
+fn a_batch_that_ends_with_an_unreadable_message_loses_nothing() {
+    simulate(async |service| {
+        let (members, group) = group_of(service, &["ann", "bob"]).await;
+        let [ann, bob] = &members[..] else { unreachable!() };
+        ann.send(&group, "one").await.unwrap();
+        let seq = ann.send(&group, "two").await.unwrap().seq - 1;
+        let cursor = Some(Cursor::Canonical { seq, chain: None }.into());
+        let read =
+            ReadEntriesRequest { group_id: group.to_bytes(), cursor, max_entries: 1, linearizable: true };
+        let entry =
+            Entry::try_from(ann.transport.read_entries(read).await.unwrap().entries.remove(0)).unwrap();
+        let Content::Application { message } = entry.content else { panic!("no message") };
+        let mut garbled = message.to_vec();
+        *garbled.last_mut().unwrap() ^= 1;
+        ann.transport.submit(SubmitRequest { message: garbled.into(), ..Default::default() }).await.unwrap();
+        assert_eq!(bob.sync(&group).await.unwrap().seq, seq + 2);
+        assert_eq!(texts(bob, &group), ["one", "two"]);
     });
 }

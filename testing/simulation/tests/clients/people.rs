@@ -280,6 +280,36 @@ fn members_ahead_of_a_restored_cluster_come_back_with_what_they_want_to_say() {
 }
 
 #[test]
+fn a_resync_after_a_restore_repeats_only_the_removals_that_were_lost() {
+    for (kind, is_lost) in
+        [GroupKind::Mls, GroupKind::Demls].into_iter().flat_map(|kind| [(kind, true), (kind, false)])
+    {
+        simulate(async |service| {
+            let members = ["ann", "bob", "eve"].map(|name| service.client(name));
+            let (group, [ann, bob, _]) =
+                (gather(&members, NewGroup { kind, ..NewGroup::default() }).await, &members);
+            if !is_lost {
+                ann.remove(&group, &[id("eve")]).await.unwrap();
+            }
+            service.back_up().await;
+            // Bob is ahead, too, and resyncs first.
+            ann.update(&group).await.unwrap();
+            bob.sync(&group).await.unwrap();
+            if is_lost {
+                ann.remove(&group, &[id("eve")]).await.unwrap();
+            }
+            service.restore().await;
+            bob.send(&group, "back").await.unwrap();
+            if !is_lost {
+                bob.invite(&group, &[id("eve")]).await.unwrap();
+            }
+            ann.send(&group, "me too").await.unwrap();
+            assert_eq!(ann.group(&group).unwrap().members.contains(&b"eve".to_vec()), !is_lost);
+        });
+    }
+}
+
+#[test]
 fn a_group_can_have_a_name_and_be_forgotten_without_its_servers() {
     simulate(async |service| {
         let ann = service.client("ann");

@@ -1,26 +1,65 @@
-//! Before a member of a DeMLS group resyncs with a restored cluster, it reads the messages that the cluster has accepted since the restore.
+//! What a member finds out before it gets a new leaf in a restored cluster. In a DeMLS group, it also reads the messages since the restore.
+
+use std::collections::BTreeSet;
 
 use concordat_proto::gateway::v1::ReadEntriesRequest;
-use group_log::{Content, Cursor, StateId, fork::Item};
+use group_log::{ChainHash, Content, Cursor, StateId, fork::Item};
 
 use super::{GroupDriver, unseen_removal::Log};
-use crate::{error::Error, limits::READ_PAGE_ENTRIES, store::Status};
+use crate::{
+    error::Error,
+    intents::{Action, Target},
+    limits::READ_PAGE_ENTRIES,
+    model::MemberId,
+    store::{GroupRecord, Status},
+};
 
-impl GroupDriver<'_> {
-    /// Returns whether this member's log was replaced. In a DeMLS group, it then reads what the held states can decrypt, up to the entry `last`.
-    pub(super) async fn read_replaced_log(&self, last: u64) -> Result<bool, Error> {
-        let Some(record) = self.record().ok().filter(|record| record.status == Status::Active) else {
-            return Ok(false);
-        };
-        let is_replaced = self.compare_log(&record).await? == Log::Replaced;
-        if is_replaced && record.may_branch() {
-            self.read_in_held_states(last).await?;
-        }
-        Ok(is_replaced)
+/// How a restored log differs from the one that this client has read.
+pub(super) struct Replaced {
+    /// The former members, unless the log is known to have their removals.
+    pub(super) removed: Vec<MemberId>,
+    /// This client holds a state of that log, so a site may still deliver a branch of it.
+    pub(super) shares_state: bool,
+}
+
+impl Replaced {
+    pub(super) fn with_all_removals(record: &GroupRecord) -> Self {
+        let removed = record.former_members.iter().map(|key| MemberId(key.member.clone())).collect();
+        Replaced { removed, shares_state: false }
     }
 
-    async fn read_in_held_states(&self, last: u64) -> Result<(), Error> {
-        let Some(oldest) = self.with_branches(|work| Ok(work.oldest_readable_seq()))? else { return Ok(()) };
+    /// The intents that remove those of them who are among the `members` again.
+    pub(super) fn removals(&self, members: &BTreeSet<&[u8]>) -> Vec<Action> {
+        let back = members.iter().map(|id| MemberId(id.to_vec())).filter(|id| self.removed.contains(id));
+        back.map(|id| Action::Remove(Target::Device(id))).collect()
+    }
+}
+
+impl GroupDriver<'_> {
+    /// `None` unless this member's log was replaced. Reads what the held states of a DeMLS group can decrypt, up to the entry `last`.
+    pub(super) async fn read_replaced_log(&self, last: u64) -> Result<Option<Replaced>, Error> {
+        let is_member = |record: &GroupRecord| matches!(record.status, Status::Active | Status::Stuck { .. });
+        let Some(record) = self.record().ok().filter(is_member) else { return Ok(None) };
+        if self.compare_log(&record).await? != Log::Replaced {
+            return Ok(None);
+        }
+        let mut replaced = Replaced::with_all_removals(&record);
+        if let Some(at) = record.removed_by {
+            let cursor = Cursor::Canonical { seq: at.seq, chain: Some(ChainHash(at.chain)) };
+            if self.compare_at(cursor.into()).await? != Log::Replaced {
+                replaced.removed.clear();
+            }
+        }
+        replaced.shares_state = record.may_branch() && self.read_in_held_states(last).await?;
+        Ok(Some(replaced))
+    }
+
+    /// Returns whether any state of that log is held.
+    async fn read_in_held_states(&self, last: u64) -> Result<bool, Error> {
+        let Some(oldest) = self.with_branches(|work| Ok(work.oldest_readable_seq()))? else {
+            return Ok(false);
+        };
+        let mut shares_state = false;
         let (mut seq, mut head) = (oldest.saturating_sub(1), None::<StateId>);
         while seq < last {
             let request = ReadEntriesRequest {
@@ -48,12 +87,13 @@ impl GroupDriver<'_> {
                 let followed = self.with_bodies(entry).await?;
                 let state = followed.entry.state_id;
                 let before = *head.get_or_insert(state);
-                self.with_branches(|work| work.read_replaced(&followed, before, self.client_id()))?;
+                shares_state |=
+                    self.with_branches(|work| work.read_replaced(&followed, before, self.client_id()))?;
                 if matches!(followed.entry.item, Item::Content(Content::Commit(_))) {
                     head = Some(state);
                 }
             }
         }
-        Ok(())
+        Ok(shares_state)
     }
 }

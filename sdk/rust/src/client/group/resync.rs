@@ -18,6 +18,7 @@ use super::{
     GroupDriver,
     consent::{Listing, is_on_branch},
     drive::{Flow, Run},
+    replaced_log::Replaced,
     welcome::is_outage,
 };
 use crate::{
@@ -28,7 +29,7 @@ use crate::{
     intents::{Action, Goal, Log, Origin, State, Target},
     limits::MAX_INTENT_MEMBERS,
     model::{CallError, ExternalJoinReason, LeftReason, MemberId},
-    store::{GroupRecord, Notice, Status},
+    store::{Notice, Status},
 };
 
 impl Client {
@@ -301,14 +302,16 @@ impl GroupDriver<'_> {
         inviter: Option<MemberId>,
     ) -> Result<(), Error> {
         let (head, external) = self.newest_state(reason).await?;
-        let is_replaced = Box::pin(self.read_replaced_log(external.seq)).await?;
+        let replaced = Box::pin(self.read_replaced_log(external.seq)).await?;
         let known = self.record().ok();
         let is_first_try = known.as_ref().is_none_or(|known| known.status != Status::Joining);
         let is_voided = known.as_ref().is_some_and(|known| head.void_seq > known.seq);
         let is_ahead = known.as_ref().is_some_and(|known| head.epoch < known.epoch || head.seq < known.seq);
-        let restored = known.filter(|_| !is_voided && (is_ahead || is_replaced));
+        let replaced = replaced
+            .or_else(|| known.as_ref().filter(|_| is_ahead).map(Replaced::with_all_removals))
+            .filter(|_| !is_voided);
         let repairs =
-            restored.map(|known| self.repairs_after_restore(&known, &external, is_ahead)).transpose()?;
+            replaced.map(|log| self.repairs_after_restore(&log, &external, is_ahead)).transpose()?;
         self.begin(|db, crypto| {
             let private = self.options().private_handshakes;
             let (_, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
@@ -338,20 +341,23 @@ impl GroupDriver<'_> {
 
     /// The log was restored from a backup. Members whose removal it has lost are removed again. If this client
     /// `is_ahead` of it, so are the others, and they get new leaves to read messages before they resync.
+    /// Not while a site may have a branch: the service drops the removals of an author whose leaf was replaced.
     fn repairs_after_restore(
         &self,
-        known: &GroupRecord,
+        log: &Replaced,
         external: &External,
         is_ahead: bool,
     ) -> Result<Vec<Action>, Error> {
         let tree = external.read()?.tree;
-        let members: BTreeSet<_> = tree.leaves().map(|leaf| client_id_of(leaf.credential())).collect();
-        let others = members.into_iter().filter(|id| *id != self.client_id().as_bytes());
-        let (removed, mut stay): (Vec<_>, Vec<_>) =
-            others.partition(|id| known.former_members.iter().any(|key| key.member == *id));
-        stay.truncate(if is_ahead { MAX_INTENT_MEMBERS.saturating_sub(removed.len()) / 2 } else { 0 });
-        let device = |id: &[u8]| Target::Device(MemberId(id.into()));
-        let removals = removed.into_iter().map(|id| Action::Remove(device(id)));
-        Ok(removals.chain(stay.into_iter().map(|id| Action::invite(device(id), true))).collect())
+        let mut others: BTreeSet<_> = tree.leaves().map(|leaf| client_id_of(leaf.credential())).collect();
+        others.remove(self.client_id().as_bytes());
+        let mut repairs = log.removals(&others);
+        if is_ahead && !log.shares_state {
+            let stay =
+                others.into_iter().map(|id| MemberId(id.into())).filter(|id| !log.removed.contains(id));
+            let room = MAX_INTENT_MEMBERS.saturating_sub(repairs.len()) / 2;
+            repairs.extend(stay.take(room).map(|id| Action::invite(Target::Device(id), true)));
+        }
+        Ok(repairs)
     }
 }

@@ -4,7 +4,7 @@
 
 use concordat_proto::{
     gateway::v1::ReadEntriesRequest,
-    log::v1::{Participation, Reason},
+    log::v1::{Cursor, Participation, Reason},
 };
 
 use super::{GroupDriver, consent::is_on_branch};
@@ -33,9 +33,14 @@ impl GroupDriver<'_> {
 
     /// Finds out whether the service's log is the one that this client has read.
     pub(super) async fn compare_log(&self, record: &GroupRecord) -> Result<Log, Error> {
+        self.compare_at(wire::cursor(record)).await
+    }
+
+    /// Finds out whether the service's log has a position that this client has read.
+    pub(super) async fn compare_at(&self, cursor: Cursor) -> Result<Log, Error> {
         // A site does not confirm the end of its copy, so a quorum is asked only if the log seems shorter.
         for linearizable in [false, true] {
-            let (group_id, cursor) = (self.group.to_bytes(), Some(wire::cursor(record)));
+            let (group_id, cursor) = (self.group.to_bytes(), Some(cursor.clone()));
             let request = ReadEntriesRequest { group_id, cursor, max_entries: 1, linearizable };
             match self.transport().read_entries(request).await {
                 Ok(_) => return Ok(Log::Same),

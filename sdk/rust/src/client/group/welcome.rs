@@ -13,9 +13,9 @@ use crate::{
     error::Error,
     event::EventKind,
     groups::common::{Invitation, wire, work::Work},
-    intents::Goal,
+    intents::{Goal, Origin},
     limits::{FALLBACK_JOIN_TIMEOUT, WELCOME_WAIT},
-    model::{ExternalJoinReason, LeftReason},
+    model::{ExternalJoinReason, LeftReason, Roster},
     runtime::timeout,
     store::{GroupRecord, Position, Provenance, Status},
 };
@@ -243,9 +243,8 @@ impl GroupDriver<'_> {
         if welcome.seq == 0 && self.account().has_blocked(&entry.author.0)? {
             return Ok(false);
         }
-        if kind == GroupKind::Demls && welcome.seq > 0 {
-            Box::pin(self.read_replaced_log(welcome.seq)).await?;
-        }
+        let replaced =
+            if welcome.seq > 0 { Box::pin(self.read_replaced_log(welcome.seq)).await? } else { None };
         // The inviter can have the head withheld, by removing this client again.
         let provenance = head.as_ref().map_or(Some(Provenance::unverified(None)), wire::provenance);
         let policy = head.map_or_else(Policy::default, |head| wire::policy(head.policy));
@@ -275,8 +274,17 @@ impl GroupDriver<'_> {
             state: StateId::from_slice(&welcome.state_id).map_err(broken)?,
         };
         let private = self.options().private_handshakes;
-        let join =
-            |invitation| self.begin(|db, crypto| Work::join_welcome(db, crypto, invitation, policy, private));
+        let join = |invitation| {
+            self.begin(|db, crypto| {
+                let (used_up, mut work) = Work::join_welcome(db, crypto, invitation, policy, private)?;
+                if let Some(replaced) = &replaced {
+                    // The inviter may never have read the removals that the restore has lost.
+                    let removals = replaced.removals(&work.look(Roster::of)?.ids());
+                    work.push_intents(Origin::Resync, false, removals);
+                }
+                Ok((used_up, work))
+            })
+        };
         let read_up_to = self.record().map_or(0, |record| record.seq);
         let was_removed = self.record().is_ok_and(|record| {
             matches!(record.status, Status::Left(LeftReason::Removed { .. } | LeftReason::RemovedUnseen))

@@ -37,6 +37,7 @@ impl Base {
         self.notices.extend(devices.map(|id| Notice::NewDevice { member: id.to_vec() }));
         self.tell_new_keys(before, after);
         self.new_leaves.extend(after.since(before).cloned());
+        self.record.removed_by.take_if(|_| !old.is_subset(&new));
         let former = &mut self.record.former_members;
         former.retain(|key| !new.contains(key.member.as_slice()));
         former.extend(before.keys().filter(|key| !new.contains(key.member.as_slice())).cloned());

@@ -46,6 +46,7 @@ impl BranchWork<'_> {
     /// Members who were removed during a resync can still write in former states, and those messages must not count.
     pub(crate) fn note_unseen_departures(&self, members: &Roster, epoch: u64) -> Result<(), Error> {
         let Some(known) = &self.record.resync else { return Ok(()) };
+        changes::limit_departures(self.db, &self.group, epoch)?;
         let gone = Vec::from_iter(known.members.ids().difference(&members.ids()).copied());
         Ok(changes::note_departures(self.db, &self.group, &gone, epoch)?)
     }
@@ -61,13 +62,13 @@ impl BranchWork<'_> {
 
     /// Reads an entry of a log that has replaced this client's, as far as the held states can. `head` is that log's state before the entry.
     ///
-    /// The client does not move: this log may lack a removal that it has seen.
+    /// The client does not move: this log may lack a removal that it has seen. Returns whether it holds the entry's state.
     pub(crate) fn read_replaced(
         &mut self,
         followed: &Followed,
         head: StateId,
         me: &ClientId,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let entry = &followed.entry;
         let canonical = match (&entry.item, entry.author.clone()) {
             (Item::Content(content), Some(author)) => {
@@ -91,7 +92,7 @@ impl BranchWork<'_> {
         self.times.truncate(times);
         // The two logs begin alike, and the keys of those messages are used up.
         self.events.retain(|event| !matches!(event, EventKind::MessageUnreadable { .. }));
-        Ok(())
+        Ok(self.states.contains(&entry.state_id))
     }
 
     /// What a member writes after its removal from that log does not count.

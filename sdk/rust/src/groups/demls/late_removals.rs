@@ -53,7 +53,7 @@ impl BranchWork<'_> {
     }
 
     /// The removals in these lost commits that the cluster does not enforce although they stand. It compares leaves, and either member may
-    /// have got a new one, as all do after a restore.
+    /// have got a new one.
     pub(super) fn unowed_removals(&self, ids: &[EntryId]) -> Result<Vec<Removal>, Error> {
         let mut unowed = Vec::new();
         for removal in self.fork.removals.iter().filter(|removal| ids.contains(&EntryId(removal.commit))) {
