@@ -41,7 +41,10 @@ test("a state of format 4 that a kill has left with its log opens whole", async 
   const ann = await connect({ id: "ann", state, gateway: "http://127.0.0.1:1", patienceMs: 100 })
   assert.equal(ann.groups.length, 3)
   for (const group of ann.groups) {
-    assert.deepEqual((await group.timeline()).items.slice(-2).map(({ text }) => text), ["kept by format 2", "kept by format 4"])
+    assert.deepEqual(
+      (await group.timeline()).items.slice(-2).map(({ text }) => text),
+      ["kept by format 2", "kept by format 4"],
+    )
   }
   await ann.close()
 })

@@ -93,7 +93,7 @@ export class Host implements Core {
   async #read(numbers: number[]): Promise<Uint8Array> {
     const keys = numbers.map(pageKey)
     const [backoff, pages] = [new Backoff(), [] as Uint8Array[]]
-for (let failures = 0; ; await backoff.pause(0, this.#stopped.signal)) {
+    for (let failures = 0; ; await backoff.pause(0, this.#stopped.signal)) {
       this.#stopped.signal.throwIfAborted()
       try {
         while (pages.length < keys.length) {
@@ -149,7 +149,7 @@ for (let failures = 0; ; await backoff.pause(0, this.#stopped.signal)) {
       const error = new ConcordatError("INTERNAL", `the client has crashed (${step.crash}); its state is intact: close it, and connect again`)
       this.#tell(problem(error))
       this.#giveUp(error)
-return
+      return
     }
     this.#isStepping = false
     this.#step()

@@ -29,7 +29,15 @@ export function setPacked(text: string): Packed {
 
 export async function loadPacked(): Promise<Packed> {
   try {
-    return loaded ?? setPacked(await importPacked().then(({ packed }) => keep(packed), async (cause) => (await findKept()) ?? keep(await fetchPacked(cause))))
+    return (
+      loaded ??
+      setPacked(
+        await importPacked().then(
+          ({ packed }) => keep(packed),
+          async (cause) => (await findKept()) ?? keep(await fetchPacked(cause)),
+        ),
+      )
+    )
   } catch (cause) {
     const message = "the WebAssembly module cannot be loaded: check the network, and that all files of the bundle are served"
     throw new ConcordatError("UNAVAILABLE", message, {}, true, 0, { cause })
@@ -61,6 +69,9 @@ function keep(text: string): string {
 
 /** Any script of the origin can write to the cache, so the copy is verified. */
 async function findKept(): Promise<string | undefined> {
-  const text = await globalThis.caches?.match(KEY, { cacheName: CACHE }).then((kept) => kept?.text(), () => undefined)
+  const text = await globalThis.caches?.match(KEY, { cacheName: CACHE }).then(
+    (kept) => kept?.text(),
+    () => undefined,
+  )
   return text && hex(new Uint8Array(await crypto.subtle.digest("SHA-256", utf8(text)))) === packedHash ? text : undefined
 }

@@ -292,10 +292,10 @@ fn a_resync_after_a_restore_repeats_only_the_removals_that_were_lost() {
                 ann.remove(&group, &[id("eve")]).await.unwrap();
             }
             service.back_up().await;
-            // Bob is ahead, too, and resyncs first.
             ann.update(&group).await.unwrap();
-            bob.sync(&group).await.unwrap();
             if is_lost {
+                // Bob is ahead, too, and resyncs first.
+                bob.sync(&group).await.unwrap();
                 ann.remove(&group, &[id("eve")]).await.unwrap();
             }
             service.restore().await;

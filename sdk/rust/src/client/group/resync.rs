@@ -310,6 +310,7 @@ impl GroupDriver<'_> {
         let replaced = replaced
             .or_else(|| known.as_ref().filter(|_| is_ahead).map(Replaced::with_all_removals))
             .filter(|_| !is_voided);
+        let log_has_all_removals = replaced.as_ref().is_some_and(|log| log.removed.is_empty());
         let repairs =
             replaced.map(|log| self.repairs_after_restore(&log, &external, is_ahead)).transpose()?;
         self.begin(|db, crypto| {
@@ -323,7 +324,10 @@ impl GroupDriver<'_> {
             }
             work.record.provenance = wire::provenance(&head).or(work.record.provenance.take());
             if is_voided || repairs.is_some() {
-                work.intents.repeat(|intent| matches!(intent.state, State::Voidable(_)));
+                work.intents.repeat(|intent| {
+                    matches!(intent.state, State::Voidable(_))
+                        && !(log_has_all_removals && matches!(intent.action, Action::Remove(_)))
+                });
             }
             if matches!(reason, ExternalJoinReason::Requested | ExternalJoinReason::Unvouched) {
                 // A user who asks to rejoin no longer wants to leave.
