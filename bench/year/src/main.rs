@@ -61,6 +61,7 @@ async fn perform(app: &App, command: &str, argument: &str) -> anyhow::Result<usi
     match command {
         "list" => return Ok(app.conversations()?.len()),
         "sync" => app.sync().await?,
+        "update" => app.group(argument)?.update().await?,
         "notify" => return Ok(app.take_notifications()?.len()),
         "count" => return Ok(app.group(argument)?.messages(0, usize::MAX)?.len()),
         "index" => while !app.search(&Search::new("nothing"))?.is_complete {},

@@ -23,6 +23,7 @@ export function device(connect: () => Promise<Client>): Perform {
     close: () => client.close(),
     list: async () => (await client.conversations()).length,
     sync: () => client.sync(),
+    update: (id) => group(id).update(),
     notify: async () => (await client.takeNotifications()).length,
     count: async (id) => (await group(id).messages()).length,
     index: async () => {

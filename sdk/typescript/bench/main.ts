@@ -11,7 +11,7 @@ import { type Meter, startMeter } from "./meter.js"
 import { NATIVE, PLATFORMS, type Platform, prepare, type Running, startDevice, startProgram } from "./platforms.js"
 import { startUsage } from "./usage.js"
 
-const HELP = `npm run bench -- [OPTIONS]: writes a year of messages, and measures three clients that read it. It takes about 20 minutes.
+const HELP = `npm run bench -- [OPTIONS]: writes a year of messages, and measures three clients that read it. It takes about 15 minutes.
   --tenths 1,10    the sizes of the year
   --only node      some of ${PLATFORMS.join(",")}
   --idle 150       for how many seconds idle connections are watched at the last size
@@ -98,6 +98,13 @@ async function read(device: Device, large: string, tenths: number, folder: strin
   device.note("the state (MB)", sizeOf(join(folder, `${device.platform}.state`, device.platform === "chromium" ? "Default/IndexedDB" : "")) / 1e6)
 }
 
+/** A new member of a large group does this by itself at a random time, which would be in the middle of a measurement. */
+async function renewKeys(device: Device, large: string): Promise<void> {
+  await device.start()
+  await device.do("connect", `update ${large}`)
+  await device.stop()
+}
+
 async function push(device: Device, writer: Running): Promise<void> {
   await device.start()
   await device.do("connect", "sync", "notify")
@@ -138,9 +145,10 @@ async function idle(device: Device): Promise<void> {
   await device.start()
   await device.do("connect", "sync")
   await setTimeout(20_000)
-  const { bursts } = device.meter
+  const { bursts, calls } = device.meter
   bursts.length = 0
   await setTimeout(Number(values.idle) * 1000)
+  device.note("idle: calls", device.meter.calls - calls)
   device.note("idle: bursts in an hour", (3_600_000 * (bursts.length - 1)) / (Math.max(...bursts) - Math.min(...bursts)))
   await device.stop()
 }
@@ -172,6 +180,7 @@ async function year(tenths: number, origin: string, isLast: boolean): Promise<vo
     const writer = startProgram(NATIVE, "write", folder, gateway.address, String(tenths))
     const large = await writer.ask("")
     for (const device of devices) await read(device, large, tenths, folder)
+    for (const device of devices) await renewKeys(device, large)
     for (const device of devices) {
       await push(device, writer)
       await open(device, "the year", 30 * tenths)

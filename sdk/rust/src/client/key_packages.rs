@@ -33,7 +33,7 @@ use crate::{
         identity::{CLOCK_MARGIN, FETCHES_TREES, capabilities_with, fresh_part, kept_until, lifetime},
         provider::Provider,
     },
-    limits::{CLAIM_CLIENTS, UPLOAD_BATCH, WELCOME_GAP},
+    limits::{CLAIM_CLIENTS, UPLOAD_BATCH},
     model::{CallError, MemberId},
     runtime::sleep,
     store::IDENTITY,
@@ -344,7 +344,7 @@ impl KeyPackages<'_> {
                 self.state.was_checked.cancel();
                 tokio::select! {
                     () = self.state.used.notified() => {
-                        self.inbox().until_quiet(WELCOME_GAP).await;
+                        self.inbox().until_burst_ends().await;
                         Ok(())
                     }
                     old = self.key_packages_are_old() => old,

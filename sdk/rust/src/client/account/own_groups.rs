@@ -16,7 +16,7 @@ use super::Account;
 use crate::{
     client::{Client, Retries},
     error::Error,
-    limits::{CREATOR_HEAD_START, OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL, WELCOME_GAP},
+    limits::{CREATOR_HEAD_START, OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL},
     model::{AnyGroupId, MemberId},
     runtime::{sleep, timeout},
     store::{GroupRecord, account, conversations},
@@ -121,7 +121,7 @@ impl Account<'_> {
                 }
             }
             _ = timeout(UPKEEP_INTERVAL, versions.changed()).await;
-            self.inbox().until_quiet(WELCOME_GAP).await;
+            self.inbox().until_burst_ends().await;
         }
     }
 

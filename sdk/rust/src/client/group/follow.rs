@@ -128,6 +128,9 @@ impl GroupDriver<'_> {
                 batch.push(self.with_bodies(entry).await?);
             }
             self.apply_batch(&batch)?;
+            if batch.len() == FOLLOW_BATCH_ENTRIES {
+                self.inbox().note_backlog();
+            }
             self.limit_invitation(Retries::Never).await?;
         }
         Ok(())

@@ -27,7 +27,7 @@ use self::{check_in::CheckIn, connection::Connection, welcome_queues::WelcomeQue
 use super::{Client, Context};
 use crate::{
     error::Error,
-    limits::{CALL_TIMEOUT, INBOX_READS, WELCOME_BURST_WAIT, WELCOME_STALL, WELCOME_WAIT},
+    limits::{CALL_TIMEOUT, INBOX_READS, WELCOME_BURST_WAIT, WELCOME_GAP, WELCOME_STALL, WELCOME_WAIT},
     model::CallError,
     runtime::timeout,
     transport::CallStream,
@@ -93,11 +93,23 @@ impl Inbox<'_> {
     }
 
     /// Returns when the inbox stream has had no Welcome for `quiet`, or has stalled.
-    pub(super) async fn until_quiet(&self, quiet: Duration) {
+    async fn until_quiet(&self, quiet: Duration) {
         let mut activity = self.state.activity.subscribe();
-        let wait = || if Arc::strong_count(&self.state.processing) > 1 { WELCOME_STALL } else { quiet };
-        _ = timeout(WELCOME_BURST_WAIT, async { while timeout(wait(), activity.changed()).await.is_ok() {} })
-            .await;
+        let wait = || if self.is_processing() { WELCOME_STALL } else { quiet };
+        while timeout(wait(), activity.changed()).await.is_ok() {}
+    }
+
+    pub(super) async fn until_burst_ends(&self) {
+        _ = timeout(WELCOME_BURST_WAIT, self.until_quiet(WELCOME_GAP)).await;
+    }
+
+    /// A Welcome that waits behind a group's backlog has not stalled.
+    pub(super) fn note_backlog(&self) {
+        self.state.activity.send_if_modified(|()| self.is_processing());
+    }
+
+    fn is_processing(&self) -> bool {
+        Arc::strong_count(&self.state.processing) > 1
     }
 
     async fn join_waiting(&self, coming: CallStream<PendingWelcome>) -> Result<Vec<GroupId>, Error> {
