@@ -147,6 +147,10 @@ pub const LOSS_PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// How long to wait for a Welcome that the gateway does not have yet.
 pub const WELCOME_WAIT: Duration = Duration::from_millis(300);
+/// For how long a sync keeps waiting for further such Welcomes.
+pub(crate) const WELCOME_LINGER: Duration = Duration::from_secs(2);
+/// How long a sync follows an unbroken series of Welcomes before it asks the gateway where the inbox ends.
+pub(crate) const WELCOME_BACKLOG_WAIT: Duration = Duration::from_secs(60);
 
 /// Welcomes of one shard that are held in memory. Further ones stay in the inbox.
 pub(crate) const WELCOMES_PER_SHARD: usize = 16;

@@ -76,7 +76,7 @@ pub(crate) use self::{
     groups::GroupUpdate,
     history::Rank,
     messages::NewMessage,
-    records::{Position, Provenance, Resync},
+    records::{Bookmark, FormerMember, Position, Provenance, Resync},
     shared::SharedStore,
 };
 use crate::limits::STATE_FILE_WAIT;

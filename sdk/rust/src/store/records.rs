@@ -20,6 +20,16 @@ pub(crate) struct Bookmark {
     pub(crate) chain: [u8; 32],
 }
 
+/// A member that was removed, or has left.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FormerMember {
+    #[serde(flatten)]
+    pub(crate) key: MemberKey,
+    /// A position at which the log had removed this member and all earlier former members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) removed_at: Option<Bookmark>,
+}
+
 /// The stored record of one of this client's groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRecord {
@@ -86,10 +96,7 @@ pub struct GroupRecord {
     pub(crate) first_update_ms: Option<u64>,
     /// The members that were removed last, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) former_members: Vec<MemberKey>,
-    /// A position at which the log had removed all of them. A restored log that has it has lost none of those removals.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) removed_by: Option<Bookmark>,
+    pub(crate) former_members: Vec<FormerMember>,
     /// What this client knew before the resync that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resync: Option<Resync>,
@@ -372,7 +379,6 @@ impl GroupRecord {
             outdated: false,
             after_void: 0,
             has_new_leaf: false,
-            removed_by: None,
             join_reason: None,
             keys_since_ms: None,
             first_update_ms: None,
@@ -541,13 +547,6 @@ impl GroupRecord {
     /// The state that this client acts in; nothing if it stands nowhere.
     pub(crate) fn stands_in(&self) -> Option<StateId> {
         self.fork.as_ref().map_or(Some(self.state_id()), ForkRecord::current)
-    }
-
-    /// To be called after a commit of the log.
-    pub(crate) fn note_removals_in_log(&mut self) {
-        if !self.former_members.is_empty() && self.stands_in() == Some(self.state_id()) {
-            self.removed_by.get_or_insert(Bookmark { seq: self.seq, chain: self.chain });
-        }
     }
 
     /// Like [`stands_in`](Self::stands_in), if this client is a member and can continue.

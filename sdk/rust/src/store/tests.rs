@@ -216,7 +216,10 @@ fn a_file_of_version_4_opens_with_its_groups_messages_and_notices() {
     let [group] = &store.group_ids().unwrap()[..] else { panic!("the sample has one group") };
     let record = store.group_record(group).unwrap().unwrap();
     assert_eq!(record.status, Status::Active);
-    assert_eq!(record.former_members.iter().map(|key| &key.member[..]).collect::<Vec<_>>(), [b"cy"]);
+    assert_eq!(
+        record.former_members.iter().map(|former| &former.key.member[..]).collect::<Vec<_>>(),
+        [b"cy"]
+    );
     assert_eq!(store.messages(group, 0, 10).unwrap()[0].body, b"kept by version 4");
     assert!(
         matches!(&store.notices(group).unwrap()[..], [Notice::KeyChanged { member, .. }] if member == b"bob")

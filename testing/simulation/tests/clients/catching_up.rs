@@ -141,3 +141,28 @@ fn a_batch_that_ends_with_an_unreadable_message_loses_nothing() {
         assert_eq!(texts(bob, &group), ["one", "two"]);
     });
 }
+
+#[test]
+fn a_sync_returns_while_a_stranger_keeps_inviting() {
+    for is_running in [false, true] {
+        simulate(async |service| {
+            let (members, _) = group_of(service, &["ann", "bob"]).await;
+            let (bob, eve) = (app(&members[1]), service.client("eve"));
+            if is_running {
+                bob.run();
+            }
+            let invite = async {
+                for _ in 0..40 {
+                    let group = eve.create_group(NewGroup::default()).await.unwrap();
+                    eve.invite(&group, &[id("bob")]).await.unwrap();
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = invite => panic!("the sync has outlasted the invitations"),
+                synced = bob.sync() => synced.unwrap(),
+            }
+        });
+    }
+}

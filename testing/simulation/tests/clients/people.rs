@@ -310,6 +310,32 @@ fn a_resync_after_a_restore_repeats_only_the_removals_that_were_lost() {
 }
 
 #[test]
+fn a_member_invited_back_after_a_restore_stays_whatever_else_was_lost() {
+    for kind in [GroupKind::Mls, GroupKind::Demls] {
+        for lost in ["message", "removal", "rejoin"] {
+            simulate(async |service| {
+                let members = ["ann", "bob", "eve", "fay"].map(|name| service.client(name));
+                let (group, [ann, bob, ..]) =
+                    (gather(&members, NewGroup { kind, ..NewGroup::default() }).await, &members);
+                ann.remove(&group, &[id("eve")]).await.unwrap();
+                service.back_up().await;
+                match lost {
+                    "message" => _ = ann.send(&group, "lost").await.unwrap(),
+                    "removal" => _ = ann.remove(&group, &[id("fay")]).await.unwrap(),
+                    _ => _ = ann.rejoin(&group).await.unwrap(),
+                }
+                service.restore().await;
+                bob.send(&group, "back").await.unwrap();
+                bob.invite(&group, &[id("eve")]).await.unwrap();
+                ann.update(&group).await.unwrap();
+                let has = |name: &str| ann.group(&group).unwrap().members.contains(&name.into());
+                assert_eq!((has("eve"), has("fay")), (true, lost != "removal"), "{kind:?}, lost {lost}");
+            });
+        }
+    }
+}
+
+#[test]
 fn a_group_can_have_a_name_and_be_forgotten_without_its_servers() {
     simulate(async |service| {
         let ann = service.client("ann");

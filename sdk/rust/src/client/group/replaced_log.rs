@@ -16,16 +16,25 @@ use crate::{
 
 /// How a restored log differs from the one that this client has read.
 pub(super) struct Replaced {
-    /// The former members, unless the log is known to have their removals.
+    /// The former members whose removals the log may have lost, oldest first.
     pub(super) removed: Vec<MemberId>,
+    /// It may also have lost earlier removals, which the record no longer lists.
+    may_lack_earlier: bool,
     /// This client holds a state of that log, so a site may still deliver a branch of it.
     pub(super) shares_state: bool,
 }
 
 impl Replaced {
     pub(super) fn with_all_removals(record: &GroupRecord) -> Self {
-        let removed = record.former_members.iter().map(|key| MemberId(key.member.clone())).collect();
-        Replaced { removed, shares_state: false }
+        let removed =
+            record.former_members.iter().map(|former| MemberId(former.key.member.clone())).collect();
+        Replaced { removed, may_lack_earlier: !record.former_members.is_empty(), shares_state: false }
+    }
+
+    /// Whether `action` is a removal that the log has not lost. Repeating it would undo a later invitation.
+    pub(super) fn has_removal(&self, action: &Action) -> bool {
+        let Action::Remove(target) = action else { return false };
+        !self.may_lack_earlier && !self.removed.iter().any(|id| target.covers(&id.0))
     }
 
     /// The intents that remove those of them who are among the `members` again.
@@ -44,10 +53,15 @@ impl GroupDriver<'_> {
             return Ok(None);
         }
         let mut replaced = Replaced::with_all_removals(&record);
-        if let Some(at) = record.removed_by {
+        let mut compared = None;
+        for (index, former) in record.former_members.iter().enumerate().rev() {
+            let Some(at) = former.removed_at.filter(|at| compared != Some(*at)) else { continue };
+            compared = Some(at);
             let cursor = Cursor::Canonical { seq: at.seq, chain: Some(ChainHash(at.chain)) };
             if self.compare_at(cursor.into()).await? != Log::Replaced {
-                replaced.removed.clear();
+                replaced.removed.drain(..=index);
+                replaced.may_lack_earlier = false;
+                break;
             }
         }
         replaced.shares_state = record.may_branch() && self.read_in_held_states(last).await?;

@@ -310,9 +310,8 @@ impl GroupDriver<'_> {
         let replaced = replaced
             .or_else(|| known.as_ref().filter(|_| is_ahead).map(Replaced::with_all_removals))
             .filter(|_| !is_voided);
-        let log_has_all_removals = replaced.as_ref().is_some_and(|log| log.removed.is_empty());
         let repairs =
-            replaced.map(|log| self.repairs_after_restore(&log, &external, is_ahead)).transpose()?;
+            replaced.as_ref().map(|log| self.repairs_after_restore(log, &external, is_ahead)).transpose()?;
         self.begin(|db, crypto| {
             let private = self.options().private_handshakes;
             let (_, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
@@ -326,7 +325,7 @@ impl GroupDriver<'_> {
             if is_voided || repairs.is_some() {
                 work.intents.repeat(|intent| {
                     matches!(intent.state, State::Voidable(_))
-                        && !(log_has_all_removals && matches!(intent.action, Action::Remove(_)))
+                        && !replaced.as_ref().is_some_and(|log| log.has_removal(&intent.action))
                 });
             }
             if matches!(reason, ExternalJoinReason::Requested | ExternalJoinReason::Unvouched) {

@@ -27,16 +27,22 @@ use self::{check_in::CheckIn, connection::Connection, welcome_queues::WelcomeQue
 use super::{Client, Context};
 use crate::{
     error::Error,
-    limits::{CALL_TIMEOUT, INBOX_READS, WELCOME_BURST_WAIT, WELCOME_GAP, WELCOME_STALL, WELCOME_WAIT},
+    limits::{
+        CALL_TIMEOUT, INBOX_READS, WELCOME_BACKLOG_WAIT, WELCOME_BURST_WAIT, WELCOME_GAP, WELCOME_LINGER,
+        WELCOME_STALL, WELCOME_WAIT,
+    },
     model::CallError,
-    runtime::timeout,
+    runtime::{Instant, sleep, timeout},
     transport::CallStream,
 };
 
 /// Ends the stream when nothing has arrived for `quiet`.
-fn until_silent<T: Send + 'static>(items: CallStream<T>, quiet: Duration) -> CallStream<T> {
+fn until_silent<T: Send + 'static>(
+    items: CallStream<T>,
+    quiet: impl Fn() -> Duration + Copy + Send + 'static,
+) -> CallStream<T> {
     let next = move |mut items: CallStream<T>| async move {
-        let item = timeout(quiet, items.next()).await.ok()??;
+        let item = timeout(quiet(), items.next()).await.ok()??;
         Some((item, items))
     };
     stream::unfold(items, next).boxed()
@@ -78,29 +84,35 @@ impl Client {
     /// Welcomes from a region that the gateway cannot reach stay in the inbox for a later call.
     pub async fn join_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
         let inbox = self.inbox();
-        inbox.join_waiting(until_silent(inbox.watch_welcomes().await?, quiet)).await
+        inbox.join_waiting(until_silent(inbox.watch_welcomes().await?, move || quiet)).await
     }
 }
 
 impl Inbox<'_> {
     /// Processes the pending Welcomes. A running client leaves them to its inbox stream, and only asks whether any are left.
+    ///
+    /// Anybody can send Welcomes, so after [`WELCOME_LINGER`] this waits only for those that have already arrived.
     pub(crate) async fn sync(&self) -> Result<(), Error> {
-        if !self.client.inner.supervisor.is_running() {
-            return self.client.join_waiting(WELCOME_WAIT).await.map(drop);
-        }
-        self.until_quiet(WELCOME_WAIT).await;
-        self.join_waiting(stream::empty().boxed()).await.map(drop)
+        let deadline = Instant::now() + WELCOME_LINGER;
+        let quiet = move || if Instant::now() < deadline { WELCOME_WAIT } else { Duration::ZERO };
+        let coming = if self.client.inner.supervisor.is_running() {
+            _ = timeout(WELCOME_BACKLOG_WAIT, self.until_quiet(quiet)).await;
+            stream::empty().boxed()
+        } else {
+            until_silent(self.watch_welcomes().await?, quiet).take_until(sleep(WELCOME_BACKLOG_WAIT)).boxed()
+        };
+        self.join_waiting(coming).await.map(drop)
     }
 
     /// Returns when the inbox stream has had no Welcome for `quiet`, or has stalled.
-    async fn until_quiet(&self, quiet: Duration) {
+    async fn until_quiet(&self, quiet: impl Fn() -> Duration) {
         let mut activity = self.state.activity.subscribe();
-        let wait = || if self.is_processing() { WELCOME_STALL } else { quiet };
+        let wait = || if self.is_processing() { WELCOME_STALL } else { quiet() };
         while timeout(wait(), activity.changed()).await.is_ok() {}
     }
 
     pub(super) async fn until_burst_ends(&self) {
-        _ = timeout(WELCOME_BURST_WAIT, self.until_quiet(WELCOME_GAP)).await;
+        _ = timeout(WELCOME_BURST_WAIT, self.until_quiet(|| WELCOME_GAP)).await;
     }
 
     /// A Welcome that waits behind a group's backlog has not stalled.
@@ -152,7 +164,7 @@ impl Inbox<'_> {
         &self,
         quiet: Duration,
     ) -> Result<BoxStream<'_, Result<PendingWelcome, CallError>>, Error> {
-        let coming = until_silent(self.watch_welcomes().await?, quiet);
+        let coming = until_silent(self.watch_welcomes().await?, move || quiet);
         Ok(coming.chain(self.unacknowledged_welcomes().try_flatten_stream()).boxed())
     }
 
@@ -164,7 +176,7 @@ impl Inbox<'_> {
         let request = ListenRequest { welcomes, until_caught_up: true, ..ListenRequest::default() };
         let events = match self.retry(|| self.transport().listen(request.clone())).await {
             Err(error) if error.code == Code::Unimplemented => return Ok(stream::empty().boxed()),
-            events => until_silent(events?, CALL_TIMEOUT),
+            events => until_silent(events?, || CALL_TIMEOUT),
         };
         let welcome = |response: ListenResponse| match response.event {
             Some(listen_response::Event::Welcome(welcome)) => ready(Ok(Some(welcome))),

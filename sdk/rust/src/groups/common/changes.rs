@@ -16,7 +16,7 @@ use crate::{
         timeline::{Change, ChangeKind, changes_of_people},
     },
     store::{
-        Notice, Resync,
+        Bookmark, FormerMember, Notice, Resync,
         known_keys::{self, Seen},
     },
 };
@@ -37,16 +37,17 @@ impl Base {
         self.notices.extend(devices.map(|id| Notice::NewDevice { member: id.to_vec() }));
         self.tell_new_keys(before, after);
         self.new_leaves.extend(after.since(before).cloned());
-        self.record.removed_by.take_if(|_| !old.is_subset(&new));
         let former = &mut self.record.former_members;
-        former.retain(|key| !new.contains(key.member.as_slice()));
-        former.extend(before.keys().filter(|key| !new.contains(key.member.as_slice())).cloned());
+        former.retain(|former| !new.contains(former.key.member.as_slice()));
+        let removed = before.keys().filter(|key| !new.contains(key.member.as_slice()));
+        former.extend(removed.map(|key| FormerMember { key: key.clone(), removed_at: None }));
         former.drain(..former.len().saturating_sub(MAX_FORMER_MEMBERS));
     }
 
     /// Tells which known names have other keys in `after`. A removed member learns this much: its own name may be among them.
     pub(crate) fn tell_new_keys(&mut self, before: &Roster, after: &Roster) {
-        for key in after.new_keys(before, &self.record.former_members) {
+        let former: Vec<_> = self.record.former_members.iter().map(|former| former.key.clone()).collect();
+        for key in after.new_keys(before, &former) {
             let (member, signature_key) = (key.member.clone(), key.signature_key.clone());
             self.notify(Notice::KeyChanged { member, signature_key });
         }
@@ -127,6 +128,17 @@ impl Base {
 }
 
 impl Work<'_> {
+    /// Records, after a commit of the log, that the log has removed the former members. A removal on a branch does not count yet.
+    pub(crate) fn note_removals_in_log(&mut self) {
+        if matches!(self, Work::Branching(work) if work.fork.current() != Some(work.record.state_id())) {
+            return;
+        }
+        let position = Bookmark { seq: self.record.seq, chain: self.record.chain().0 };
+        for former in &mut self.record.former_members {
+            former.removed_at.get_or_insert(position);
+        }
+    }
+
     /// Notes the keys that this operation has brought, and tells of those whose names have had others in other groups.
     pub(crate) fn remember_keys(&mut self, db: &Connection) -> Result<(), Error> {
         let mut keys = std::mem::take(&mut self.new_leaves);

@@ -120,7 +120,7 @@ impl<'a> Work<'a> {
         self.changes[changes..].iter_mut().for_each(|(seq, _)| *seq = followed.entry.seq);
         self.heed_own_devices(notices, events, me);
         if self.record.state_id() != head {
-            self.record.note_removals_in_log();
+            self.note_removals_in_log();
             self.note_admins()?;
         }
         Ok(())
