@@ -381,6 +381,10 @@ pub(super) enum Command {
     /// Rejoin a group that this client can no longer follow, without an invitation, or join a group by its
     /// full id.
     Rejoin {
+        /// Accept the gateway's state of the group although no known member has signed it. A dishonest
+        /// gateway could have forged it, so check the members afterwards.
+        #[arg(long)]
+        trust_gateway: bool,
         #[command(flatten)]
         group: GroupArg,
     },

@@ -225,7 +225,7 @@ pub(super) async fn leave(session: &Session, group: &GroupArg) -> anyhow::Result
     Ok(())
 }
 
-pub(super) async fn rejoin(session: &Session, wanted: &GroupArg) -> anyhow::Result<()> {
+pub(super) async fn rejoin(session: &Session, wanted: &GroupArg, trust_gateway: bool) -> anyhow::Result<()> {
     session.reach().await?;
     // A whole id may be that of a group that this client does not know yet.
     let by_id = |unknown| wanted.id.as_ref().and_then(|id| session.app.group(id).ok()).ok_or(unknown);
@@ -234,7 +234,7 @@ pub(super) async fn rejoin(session: &Session, wanted: &GroupArg) -> anyhow::Resu
         !is_dimls(&group),
         "a group of kind `dimls` cannot be rejoined: run `watch`, and the other members add you again"
     );
-    group.rejoin(false).await?;
+    group.rejoin(trust_gateway).await?;
     session.screen.say(format_args!("Joined. Members: {}", show::members(&group)?));
     Ok(())
 }

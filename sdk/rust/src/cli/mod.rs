@@ -199,6 +199,6 @@ async fn dispatch(command: &Command, session: &Session) -> anyhow::Result<()> {
         Command::Update { group } => commands::update(session, group).await,
         Command::Remove { clients, group } => commands::remove(session, clients, group).await,
         Command::Leave { group } => commands::leave(session, group).await,
-        Command::Rejoin { group } => commands::rejoin(session, group).await,
+        Command::Rejoin { trust_gateway, group } => commands::rejoin(session, group, *trust_gateway).await,
     }
 }

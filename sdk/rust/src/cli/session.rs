@@ -385,7 +385,7 @@ pub(super) fn advised(error: anyhow::Error) -> anyhow::Error {
             "this gateway does not know the group: it was set up anew, or is another one ({error:#}). Start a group with `create`, and `forget` the old one"
         ),
         Some(ErrorReason::ForeignState) => anyhow!(
-            "the state that the gateway offers is not signed by any member that this client knows, so it may be forged. If all members have changed, run `forget --anyway` on the group and ask for an invitation"
+            "the state that the gateway offers is not signed by any member that this client knows, so it may be forged. If the operator has restored a backup, run `rejoin --trust-gateway`. If all members have changed, run `forget --anyway` on the group and ask for an invitation"
         ),
         Some(ErrorReason::Unavailable) => anyhow!("{error:#}. The address is set with --gateway"),
         _ => error,

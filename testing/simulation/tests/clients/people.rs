@@ -336,6 +336,32 @@ fn a_member_invited_back_after_a_restore_stays_whatever_else_was_lost() {
 }
 
 #[test]
+fn a_removed_member_who_commits_first_after_a_restore_is_removed_by_a_trusting_rejoin() {
+    for kind in [GroupKind::Mls, GroupKind::Demls] {
+        simulate(async |service| {
+            let members = ["ann", "bob", "eve"].map(|name| service.client(name));
+            let (group, [ann, bob, eve]) =
+                (gather(&members, NewGroup { kind, ..NewGroup::default() }).await, &members);
+            service.back_up().await;
+            ann.update(&group).await.unwrap();
+            eve.sync(&group).await.unwrap();
+            ann.remove(&group, &[id("eve")]).await.unwrap();
+            bob.sync(&group).await.unwrap();
+            service.restore().await;
+            eve.send(&group, "first").await.unwrap();
+            // No leaf is left that a known member has signed for this group.
+            eve.remove(&group, &[id("ann")]).await.unwrap();
+            eve.invite(&group, &[id("ann")]).await.unwrap();
+            assert!(ann.rejoin(&group).await.unwrap_err().is_foreign_state());
+            ann.rejoin_unvouched(&group).await.unwrap();
+            ann.send(&group, "without eve").await.unwrap();
+            assert_eq!(ann.group(&group).unwrap().members.len(), 2);
+            bob.update(&group).await.unwrap();
+        });
+    }
+}
+
+#[test]
 fn a_group_can_have_a_name_and_be_forgotten_without_its_servers() {
     simulate(async |service| {
         let ann = service.client("ann");
