@@ -1,14 +1,14 @@
 //! Invitations that wait for the user's answer, on this device or on another.
 
 use concordat_proto::log::v1::{OwnGroup, Participation};
-use group_log::GroupId;
+use group_log::{GroupId, person::person_of};
 
 use super::{GroupDriver, unseen_removal::Log};
 use crate::{
     client::{Client, Retries, Scope},
     error::Error,
     intents::Action,
-    model::{ExternalJoinReason, LeftReason},
+    model::{ExternalJoinReason, LeftReason, Roster},
     store::{GroupRecord, Status, account, groups, timeline},
 };
 
@@ -221,6 +221,14 @@ impl GroupDriver<'_> {
         let record = self.record()?;
         let is_verified = record.provenance.as_ref().is_some_and(|of| of.has_verified_leaves);
         if !(record.unconfirmed && is_verified && self.account().asks()) {
+            return Ok(());
+        }
+        // A person stays only through another device. A service without access control sees no removals, so its list cannot rule that out.
+        let me = self.client_id().as_bytes();
+        let is_other_device = |id: &&[u8]| *id != me && person_of(id) == person_of(me);
+        if !self
+            .with(|work| Ok(work.look(Roster::of).is_ok_and(|all| all.ids().iter().any(is_other_device))))?
+        {
             return Ok(());
         }
         let listed = self.client.context(Retries::Never).account().own_group(self.group).await;
