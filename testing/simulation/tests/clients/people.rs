@@ -322,7 +322,7 @@ fn a_member_invited_back_after_a_restore_stays_whatever_else_was_lost() {
                 match lost {
                     "message" => _ = ann.send(&group, "lost").await.unwrap(),
                     "removal" => _ = ann.remove(&group, &[id("fay")]).await.unwrap(),
-                    _ => _ = ann.rejoin(&group).await.unwrap(),
+                    _ => ann.rejoin(&group).await.unwrap(),
                 }
                 service.restore().await;
                 bob.send(&group, "back").await.unwrap();
