@@ -20,6 +20,8 @@ use crate::world::End;
 
 /// What works without the line takes no longer than this, also before the gateway has noticed the cut.
 const ABOARD_WITHIN: Duration = Duration::from_secs(10);
+/// A power loss closes no connection, so an idle client notices it only at its next ping.
+const PINGED_WITHIN: Duration = Duration::from_secs(50);
 /// A site has its copy of the directory after this time, and knows of a cut.
 const NOTICED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -173,7 +175,7 @@ impl Voyage {
         if restarts {
             self.world.end_gateway(near, End::PowerLost)?;
             self.world.start_gateway(near)?;
-            sleep(RECONNECTED_WITHIN).await;
+            sleep(PINGED_WITHIN + RECONNECTED_WITHIN).await;
         }
         if is_noticed {
             sleep(NOTICED_WITHIN).await;
