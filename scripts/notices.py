@@ -25,7 +25,7 @@ NOT_CHOSEN = re.compile(r"GNU (AFFERO )?GENERAL PUBLIC LICENSE")
 STANDARD = {
     "Apache-2.0": ROOT / "LICENSE-APACHE",
     "MIT": ROOT / "LICENSE-MIT",
-    "MPL-2.0": Path("/usr/share/common-licenses/MPL-2.0"),  # of Debian and Ubuntu
+    "MPL-2.0": ROOT / "scripts/packaging/MPL-2.0.txt",
 }
 
 
