@@ -97,7 +97,7 @@ references: programs ## Generate the pages on the gRPC API, the settings and the
 .PHONY: nightly
 nightly: ## Everything that is too slow for every change (docs/internals/testing.md); a flaky test fails it; hours
 	FAIL_ON_FLAKY=1 $(MAKE) --keep-going new-seeds bugs timeline-bugs features lint-web demo demo-mesh demo-regions packages kubernetes install-check fuzz \
-		compatibility upgrade-check
+		phone-targets compatibility upgrade-check
 
 .PHONY: new-seeds
 new-seeds: ## All tests, the search of the fork rules and an hour of simulation with voyages, from one new seed
@@ -108,8 +108,12 @@ new-seeds: ## All tests, the search of the fork rules and an hour of simulation 
 		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--from $$CONCORDAT_SEED --within 2400" && exit $${failed:-0}
 
 .PHONY: packages
-packages: programs ## Make the packages for TypeScript, Python and Kotlin, and run all their tests
+packages: programs ## Make the packages for TypeScript, Python, Kotlin and Swift, and run all their tests, with those for phones
 	CONCORDAT_BIN=$(abspath $(TARGET_DIR))/debug sdk/test.sh
+
+.PHONY: phone-targets
+phone-targets: ## Check that the Rust compiles for Android and iOS, without the NDK or Xcode
+	scripts/check-phone-targets.sh
 
 .PHONY: kubernetes
 kubernetes: $(if $(wildcard ../shared/k8s),programs) ## The whole life of a release on a Kubernetes of its own: that of ../shared/k8s, or else kind; ARGS=quick
