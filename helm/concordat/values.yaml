@@ -156,6 +156,10 @@ gateways:
   siteTokenKeys: { configMap: "", secret: "", key: tokens.pem }
   # The CAs of the identity provider in settings.oidc_issuer (PEM), if the system does not trust them.
   oidcCa: { configMap: "", secret: "", key: ca.crt }
+  # Push notifications to iOS: a Secret with the .p8 key from Apple, the ids of that key and of your team, and the app's bundle id.
+  apns: { secret: "", key: apns.p8, keyId: "", teamId: "", topic: "" }
+  # Push notifications to Android: a Secret with the JSON key of a service account in your Firebase project.
+  fcm: { secret: "", key: fcm.json }
   # Quotas per client and per group. Rates per second: client_entries, client_bytes, group_entries, group_bytes, client_reads,
   # client_claims. Counts: client_streams, group_subscriptions. docs/reference/limits.md lists the defaults.
   quotas: {}

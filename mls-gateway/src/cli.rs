@@ -25,7 +25,7 @@ use crate::{
     secured::{ClientArgs, ClientCertificates, Secured, TOKEN_AUDIENCE},
     server::{DemlsParts, Gateway, Parts},
     settings::{PushConfig, Settings},
-    wakeups::{Vapid, WakeupParts},
+    wakeups::{Apns, Fcm, Vapid, WakeupParts},
 };
 
 /// What is logged unless CONCORDAT_LOG says otherwise.
@@ -90,14 +90,16 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
 }
 
 fn wakeups(push: PushConfig) -> anyhow::Result<WakeupParts> {
-    let PushConfig { hosts, ca, vapid } = push;
+    let PushConfig { hosts, ca, vapid, apns, fcm } = push;
     if vapid.as_ref().is_some_and(|(_, contact)| contact.contains("localhost") || !contact.contains('.')) {
         tracing::warn!(
             "Apple's push service rejects a vapid_contact without a public domain: Safari will not receive push notifications"
         );
     }
     let vapid = vapid.map(|(key, contact)| Vapid::load(&key, &contact)).transpose()?;
-    Ok(WakeupParts { hosts, vapid, ca, proxy: Proxy::from_env()? })
+    let apns = apns.map(Apns::load).transpose()?;
+    let fcm = fcm.map(|(key, url)| Fcm::load(&key, &url)).transpose()?;
+    Ok(WakeupParts { hosts, vapid, apns, fcm, ca, proxy: Proxy::from_env()? })
 }
 
 /// Listens where a command line says; only on loopback if the gateway has no certificates.

@@ -52,7 +52,7 @@ pub enum GatewayError {
     Removed { until: u64 },
     /// Devices are not woken there.
     #[error(
-        "this gateway does not allow that push service; ask its operator to allow it (--push-host), or use another one"
+        "this gateway does not allow that push service; ask its operator to allow it (--push-host, --apns-key or --fcm-key), or use another one"
     )]
     PushServiceNotAllowed,
     #[error("{what} is used up ({limit}); try again after the suggested delay")]

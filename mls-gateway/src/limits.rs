@@ -442,6 +442,10 @@ pub(crate) const WAKE_GROUPS_MAX: usize = 100_000;
 pub(crate) const WAKE_GROUPS_AT_ONCE: usize = 64;
 /// Clients that wait to be woken, or to be noted as awake.
 pub(crate) const WAKE_CLIENTS_MAX: usize = 100_000;
+/// Groups that are remembered for one device: those sent on a stream, and those notified without a quorum.
+pub(crate) const WAKE_TOPICS_MAX: usize = 32;
+/// How long the reader of a notification waits until its acknowledgement is stored.
+pub(crate) const ACKNOWLEDGE_WAIT: Duration = Duration::from_secs(2);
 /// Clients that are looked at together.
 pub(crate) const WAKE_CLIENTS_AT_ONCE: usize = 1024;
 /// Pause before it is tried again to learn who has to be woken.

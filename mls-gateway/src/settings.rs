@@ -1,5 +1,7 @@
 //! The settings of a gateway: defaults < TOML file < environment < flags.
 
+mod push;
+
 use std::{path::PathBuf, time::Duration};
 
 use concordat_proto::catalogue::{MAIN_REGION, REGION_NAME_FORMAT, is_region_name};
@@ -11,6 +13,7 @@ use service_kit::{
     tls::TlsArgs,
 };
 
+pub use self::push::PushConfig;
 use crate::{
     dimls::{Bounds, PEERS_MAX, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
     heartbeat::HEARTBEAT_SECONDS,
@@ -18,7 +21,6 @@ use crate::{
     limits::{AWAY_DAYS_MAX, RELAY_PEERS_MAX},
     quota::{Quotas, Rate},
     secured::{ClientArgs, ClientCertificates, TOKEN_AUDIENCE},
-    wakeups::{NoHost, PushHost, PushHosts},
     web::{Origin, Pages},
 };
 
@@ -138,7 +140,7 @@ service_kit::settings! {
         pub heartbeat_seconds: Option<u32>,
         /// Public push services that may receive push notifications: HOST, HOST:PORT, *.DOMAIN, or * for any
         /// host name. Repeatable; comma-separated in the environment. If neither this nor --push-private-host
-        /// is set, push notifications are disabled.
+        /// is set, Web Push is disabled.
         #[arg(long, env = "CONCORDAT_PUSH_HOST", value_delimiter = ',', value_name = "HOST")]
         pub push_host: Option<Vec<String>>,
         /// Push services that may have a private IP address: HOST or HOST:PORT. Repeatable; comma-separated
@@ -156,6 +158,29 @@ service_kit::settings! {
         /// Required with --vapid-key.
         #[arg(long, env = "CONCORDAT_VAPID_CONTACT", value_name = "URL")]
         pub vapid_contact: Option<String>,
+        /// APNs signing key (the .p8 file from Apple). Enables push notifications to iOS, and requires
+        /// --apns-key-id, --apns-team-id and --apns-topic.
+        #[arg(long, env = "CONCORDAT_APNS_KEY", value_name = "FILE")]
+        pub apns_key: Option<PathBuf>,
+        /// The id of the APNs key: 10 characters.
+        #[arg(long, env = "CONCORDAT_APNS_KEY_ID", value_name = "ID")]
+        pub apns_key_id: Option<String>,
+        /// The id of your team at Apple: 10 characters.
+        #[arg(long, env = "CONCORDAT_APNS_TEAM_ID", value_name = "ID")]
+        pub apns_team_id: Option<String>,
+        /// The bundle id of the iOS app, such as com.example.chat.
+        #[arg(long, env = "CONCORDAT_APNS_TOPIC", value_name = "BUNDLE_ID")]
+        pub apns_topic: Option<String>,
+        /// The APNs server. Development builds of an app need `https://api.sandbox.push.apple.com`. Defaults to
+        /// `https://api.push.apple.com`.
+        #[arg(long, env = "CONCORDAT_APNS_URL", value_name = "URL")]
+        pub apns_url: Option<String>,
+        /// JSON key of a service account in your Firebase project. Enables push notifications to Android through FCM.
+        #[arg(long, env = "CONCORDAT_FCM_KEY", value_name = "FILE")]
+        pub fcm_key: Option<PathBuf>,
+        /// The FCM server. Defaults to `https://fcm.googleapis.com`.
+        #[arg(long, env = "CONCORDAT_FCM_URL", value_name = "URL")]
+        pub fcm_url: Option<String>,
         /// Maximum entries per second that one client may submit at this gateway [default: 5000].
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_ENTRIES", value_name = "NUMBER")]
         pub quota_client_entries: Option<u64>,
@@ -232,17 +257,6 @@ pub struct Config {
     pub push: Option<PushConfig>,
 }
 
-/// How devices are woken.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PushConfig {
-    /// Where.
-    pub hosts: PushHosts,
-    /// CAs of push services (PEM).
-    pub ca: Option<PathBuf>,
-    /// The operator's key, and whom push services turn to.
-    pub vapid: Option<(PathBuf, String)>,
-}
-
 impl Settings {
     /// What holds where nothing is set. Ordering nodes have no default.
     pub fn defaults() -> Self {
@@ -289,35 +303,6 @@ impl Settings {
             *count = fits.ok_or_else(|| SettingsError::value(key, "at least 1", set))?;
         }
         Ok(quotas)
-    }
-
-    /// How devices are woken. Nothing if no push service is allowed.
-    fn push(&self) -> Result<Option<PushConfig>, SettingsError> {
-        let read = |key, hosts: &Option<Vec<String>>| -> Result<Vec<PushHost>, SettingsError> {
-            let hosts = hosts.iter().flatten().map(|host| host.trim()).filter(|host| !host.is_empty());
-            hosts
-                .map(|host| host.parse().map_err(|e: NoHost| SettingsError::value(key, e.to_string(), host)))
-                .collect()
-        };
-        let (public, private) =
-            (read("push_host", &self.push_host)?, read("push_private_host", &self.push_private_host)?);
-        if private.iter().any(PushHost::is_pattern) {
-            return Err(SettingsError::value("push_private_host", "whole names of hosts", "a pattern"));
-        }
-        let contact = self.vapid_contact.as_deref().unwrap_or_default();
-        let is_contact = contact.starts_with("mailto:") || contact.starts_with("https://");
-        let vapid = match &self.vapid_key {
-            Some(_) if !is_contact => {
-                let expected = "mailto:YOU@EXAMPLE or an https URL, because vapid_key is set";
-                return Err(SettingsError::value("vapid_contact", expected, format_args!("{contact:?}")));
-            }
-            Some(key) => Some((key.clone(), contact.to_owned())),
-            None => None,
-        };
-        if public.is_empty() && private.is_empty() {
-            return Ok(None);
-        }
-        Ok(Some(PushConfig { hosts: PushHosts { public, private }, ca: self.push_ca.clone(), vapid }))
     }
 
     /// The configuration that they come to.
@@ -460,6 +445,9 @@ mod tests {
             ("push_host", |s| s.push_host = Some(vec!["https://push.example".into()])),
             ("push_private_host", |s| s.push_private_host = Some(vec!["*".into()])),
             ("vapid_contact", |s| s.vapid_key = Some("key.pem".into())),
+            ("apns_key_id", |s| s.apns_key = Some("key.p8".into())),
+            ("apns_key", |s| s.apns_topic = Some("com.example.chat".into())),
+            ("fcm_url", |s| s.fcm_url = Some("http://fcm.example".into())),
         ];
         for (key, spoil) in wrong {
             let mut settings = complete();

@@ -56,6 +56,8 @@ pub(crate) const SPARED_COMMITS: u32 = 12;
 pub(crate) const EARLIER_ANSWERS: u32 = 12;
 /// A member of a DeMLS group may resync while removals are owed.
 pub(crate) const RESYNCS_WHILE_OWED: u32 = 13;
+/// A client is notified once for each group that it has not muted, and can register at APNs and FCM.
+pub(crate) const PUSH_TOPICS: u32 = 14;
 
 /// Whether a shard is at `level` or above. The level never decreases.
 pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {

@@ -11,6 +11,9 @@ pub mod codec;
 pub mod convert;
 #[warn(missing_docs, clippy::all)]
 mod mls_message;
+#[doc(hidden)]
+#[warn(missing_docs, clippy::all)]
+pub mod push;
 #[warn(missing_docs, clippy::all)]
 mod quorum_state;
 

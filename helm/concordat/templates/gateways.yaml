@@ -10,6 +10,10 @@
 {{- if and $hasSiteKeys (not (and .Values.gateways.awayDays .Values.gateways.settings.site_token_name)) }}{{ fail "gateways.siteTokenKeys needs gateways.awayDays and gateways.settings.site_token_name" }}{{ end }}
 {{- $hasOidcCa := or .Values.gateways.oidcCa.configMap .Values.gateways.oidcCa.secret }}
 {{- if and $hasOidcCa (not .Values.gateways.settings.oidc_issuer) }}{{ fail "gateways.oidcCa needs gateways.settings.oidc_issuer" }}{{ end }}
+{{- with .Values.gateways.apns }}
+{{- if and (or .secret .keyId .teamId .topic) (not (and .secret .keyId .teamId .topic)) }}{{ fail "gateways.apns needs all of secret, keyId, teamId and topic" }}{{ end }}
+{{- end }}
+{{- $pushKeys := pick .Values.gateways "apns" "fcm" }}
 {{- /* Left out at its default, so that the chart also runs images that do not know the key. */}}
 {{- $region := without (list .Values.region) "main" }}
 apiVersion: v1
@@ -144,6 +148,11 @@ spec:
             {{- if $hasOidcCa }}
             - { name: oidc-ca, mountPath: /oidc-ca, readOnly: true }
             {{- end }}
+            {{- range $service, $from := $pushKeys }}
+            {{- if $from.secret }}
+            - { name: {{ $service }}-key, mountPath: /{{ $service }}-key, readOnly: true }
+            {{- end }}
+            {{- end }}
             {{- with .Values.gateways.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: settings
@@ -155,6 +164,9 @@ spec:
         {{- with include "concordat.fileVolume" (dict "name" "token-keys" "value" "gateways.tokenKeys" "from" .Values.gateways.tokenKeys "path" "keys") }}{{ indent 8 . }}{{ end }}
         {{- with include "concordat.fileVolume" (dict "name" "site-token-keys" "value" "gateways.siteTokenKeys" "from" .Values.gateways.siteTokenKeys "path" "keys") }}{{ indent 8 . }}{{ end }}
         {{- with include "concordat.fileVolume" (dict "name" "oidc-ca" "value" "gateways.oidcCa" "from" .Values.gateways.oidcCa "path" "ca.crt") }}{{ indent 8 . }}{{ end }}
+        {{- range $service, $from := $pushKeys }}
+        {{- with include "concordat.fileVolume" (dict "name" (print $service "-key") "from" $from "path" "key") }}{{ indent 8 . }}{{ end }}
+        {{- end }}
         {{- with .Values.gateways.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - metadata:
@@ -299,6 +311,15 @@ spec:
 {{- end }}
 {{- if or .Values.gateways.oidcCa.configMap .Values.gateways.oidcCa.secret }}
 - { name: CONCORDAT_OIDC_CA, value: /oidc-ca/ca.crt }
+{{- end }}
+{{- if .Values.gateways.apns.secret }}
+- { name: CONCORDAT_APNS_KEY, value: /apns-key/key }
+- { name: CONCORDAT_APNS_KEY_ID, value: {{ .Values.gateways.apns.keyId | quote }} }
+- { name: CONCORDAT_APNS_TEAM_ID, value: {{ .Values.gateways.apns.teamId | quote }} }
+- { name: CONCORDAT_APNS_TOPIC, value: {{ .Values.gateways.apns.topic | quote }} }
+{{- end }}
+{{- if .Values.gateways.fcm.secret }}
+- { name: CONCORDAT_FCM_KEY, value: /fcm-key/key }
 {{- end }}
 {{- with .Values.gateways.extraEnv }}{{ toYaml . | nindent 0 }}{{ end }}
 {{- end }}

@@ -100,6 +100,9 @@ spec:
         {{- end }}
   egress:
     {{- $always | nindent 4 }}
+    {{- if or .Values.gateways.apns.secret .Values.gateways.fcm.secret }}
+    - ports: [{ port: 443 }]
+    {{- end }}
     {{- if not .Values.nodes.enabled }}
     {{- $ports := list }}
     {{- range .Values.gateways.ordering }}{{ $ports = append $ports (dict "port" (regexFind "[0-9]+$" . | atoi)) }}{{ end }}

@@ -19,6 +19,8 @@ nodes:
     - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
     - { name: CONCORDAT_ADVERTISE, value: "$(POD_IP):7100" }
 gateways:
+  apns: { secret: push, keyId: KEY1234567, teamId: TEAM123456, topic: com.example.chat }
+  fcm: { secret: push }
   quotas: { client_entries: 500, group_subscriptions: 10000 }
   mesh: { peers: ["mesh.example:7403"], streamBytes: 16777216, totalBytes: 1073741824 }
   extraEnv:

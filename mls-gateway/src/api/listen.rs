@@ -17,13 +17,14 @@ use concordat_proto::{
         listen_response::Event, subscribe_response::Event as GroupEvent,
     },
     log::v1::{self as log, PendingWelcome},
+    push::topic,
 };
 use futures::{
     FutureExt, StreamExt,
     future::{AbortHandle, Abortable},
     stream::{self, FuturesUnordered},
 };
-use group_log::{ClientId, limits::MAX_GROUP_ID_BYTES};
+use group_log::{ClientId, limits::MAX_GROUP_ID_BYTES, person::person_of};
 use parking_lot::Mutex;
 use service_kit::{net::Heard, status::encode};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -39,7 +40,7 @@ use crate::{
     },
     metrics,
     quota::{Counts, Held},
-    wakeups::Told,
+    wakeups::{Told, notifies},
 };
 
 /// Memory that one client's groups hold while they wait to be opened, on all its streams together, in bytes. The largest request fits.
@@ -145,7 +146,7 @@ impl Api {
         heard: Heard,
         request: ListenRequest,
     ) -> Result<Answers<ListenResponse>, GatewayError> {
-        let ListenRequest { listen_id, groups, welcomes, until_caught_up } = request;
+        let ListenRequest { listen_id, groups, welcomes, until_caught_up, preview } = request;
         let groups = self.listeners.admit(&client, groups)?;
         let changes = Arc::<Changes>::default();
         let registration = match listen_id.len() {
@@ -162,7 +163,7 @@ impl Api {
                 return Err(GatewayError::bad_field("listen_id", expected, got));
             }
         };
-        let told = self.comes(&client, heard);
+        let told = if preview.is_some() { None } else { self.comes(&client, heard) };
         let device = Arc::new(Device {
             who: Arc::new(Who { api: self.clone(), client }),
             turns: Arc::new(Semaphore::new(LISTEN_TURNS)),
@@ -261,6 +262,8 @@ struct Listened {
     serial: u64,
     /// The entry that it begins after, if the client knows its chain hash and nothing has happened since.
     quiet_at: Option<u64>,
+    /// Only at a gateway that sends push notifications.
+    topic: Option<Bytes>,
     /// Ends what goes on for the group, once it is being opened.
     step: Option<AbortHandle>,
 }
@@ -291,10 +294,8 @@ impl Listener {
     async fn next(mut self: Box<Self>) -> Option<(Result<ListenResponse, Status>, Box<Self>)> {
         while !self.is_over {
             if let Some(response) = self.found.pop_front() {
-                if let (Some(told), Some(Event::Entry(_) | Event::BranchEntry(_) | Event::Welcome(_))) =
-                    (&mut self.told, &response.event)
-                {
-                    told.tell(self.is_backlog);
+                if let (Some(topic), Some(told)) = (self.topic_of(&response), &mut self.told) {
+                    told.tell(topic, self.is_backlog);
                 }
                 return Some((Ok(response), self));
             }
@@ -327,6 +328,18 @@ impl Listener {
         None
     }
 
+    /// The topic under which a device that misses this response is notified, if it is.
+    fn topic_of(&self, response: &ListenResponse) -> Option<Bytes> {
+        let (author, content) = match response.event.as_ref().filter(|_| self.told.is_some())? {
+            Event::Welcome(welcome) => return Some(topic(&welcome.group_id)),
+            Event::Entry(entry) => (&entry.author, &entry.content),
+            Event::BranchEntry(event) => event.entry.as_ref().map(|entry| (&entry.author, &entry.content))?,
+            _ => return None,
+        };
+        let is_own = person_of(author) == person_of(self.device.who.client.as_bytes());
+        self.groups.get(&response.number).filter(|_| !is_own && notifies(content.as_ref()))?.topic.clone()
+    }
+
     fn apply_changes(&mut self) {
         let waiting = std::mem::take(&mut *self.changes.waiting.lock());
         for change in waiting {
@@ -346,7 +359,8 @@ impl Listener {
     }
 
     fn add(&mut self, waiting: Waiting) {
-        let ListenGroup { number, cursor, .. } = &*waiting.group;
+        let ListenGroup { number, cursor, group_id, .. } = &*waiting.group;
+        let topic = self.told.is_some().then(|| topic(group_id));
         // A number stands for one group: what it stood for before is dropped.
         self.forget(*number);
         self.next_serial += 1;
@@ -355,7 +369,7 @@ impl Listener {
             Some(log::cursor::Chain::Canonical(cursor)) if !cursor.chain_hash.is_empty() => Some(cursor.seq),
             _ => None,
         };
-        self.groups.insert(*number, Listened { serial, quiet_at, step: None });
+        self.groups.insert(*number, Listened { serial, quiet_at, topic, step: None });
         self.unopened.insert(serial, waiting);
         self.behind.insert(serial);
         self.told_all = false;

@@ -143,6 +143,7 @@ impl Gateway for Api {
         let who = self.principal(&request)?;
         let held = self.meter.client_streams.hold(&who.client)?;
         let heard = wakeups::heard(request.extensions());
+        self.acknowledge_push(&who.client, request.get_ref()).await?;
         let events = self.listen_to(who.client.clone(), heard, request.into_inner())?;
         Ok(Response::new(while_proven(&who, Self::holding(events, held))))
     }

@@ -173,7 +173,10 @@ impl Watcher {
         while !self.is_over {
             if let Some(welcome) = self.found.next() {
                 if let Some(told) = &mut self.told {
-                    told.tell(self.inbox.is_behind && !self.inbox.has_skipped);
+                    told.tell(
+                        concordat_proto::push::topic(&welcome.group_id),
+                        self.inbox.is_behind && !self.inbox.has_skipped,
+                    );
                 }
                 return Some((Ok(WatchWelcomesResponse { welcome: Some(welcome) }), self));
             }

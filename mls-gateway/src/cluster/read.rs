@@ -490,8 +490,12 @@ impl Reader {
     }
 
     /// Who of these clients has to be woken if there is news for them.
-    pub async fn sleepers(&self, client_ids: Vec<Bytes>) -> Result<pb::FindSleepersResponse, GatewayError> {
-        let request = pb::FindSleepersRequest { client_ids };
+    pub async fn sleepers(
+        &self,
+        client_ids: Vec<Bytes>,
+        topics: Vec<Bytes>,
+    ) -> Result<pb::FindSleepersResponse, GatewayError> {
+        let request = pb::FindSleepersRequest { client_ids, topics };
         self.ask(false, request, |mut client, request| async move { client.find_sleepers(request).await })
             .await
     }

@@ -1,7 +1,9 @@
 //! Whom there is news for, and when to look after it. Pure: the time is passed in.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
+use bytes::Bytes;
+use concordat_proto::push::{Notification, TOPIC_BYTES};
 use group_log::{ClientId, GroupId};
 use tokio::time::Instant;
 
@@ -16,7 +18,8 @@ pub(super) struct Agenda {
     groups: HashMap<GroupId, News>,
     /// Groups that were looked at, and until when they are left alone.
     resting: HashMap<GroupId, Instant>,
-    clients: HashMap<ClientId, Instant>,
+    clients: BTreeMap<Notification, Instant>,
+    acknowledged: Vec<Notification>,
     came: HashMap<ClientId, Instant>,
 }
 
@@ -32,7 +35,9 @@ struct News {
 pub(super) struct Due {
     /// Groups with news, each with the client that needs not be told.
     pub(super) groups: Vec<(GroupId, Option<ClientId>)>,
-    pub(super) clients: Vec<ClientId>,
+    pub(super) clients: Vec<Notification>,
+    /// Notifications that have arrived.
+    pub(super) acknowledged: Vec<Notification>,
     /// Clients that have come to fetch, and when.
     pub(super) came: Vec<(ClientId, Instant)>,
 }
@@ -56,7 +61,7 @@ impl Agenda {
     }
 
     /// There is something for a client, which is looked after at `at`. False if there is too much to look after.
-    pub(super) fn call(&mut self, client: ClientId, at: Instant) -> bool {
+    pub(super) fn call(&mut self, client: Notification, at: Instant) -> bool {
         let has_room = self.clients.len() < WAKE_CLIENTS_MAX;
         if has_room {
             self.clients.entry(client).or_insert(at);
@@ -66,9 +71,16 @@ impl Agenda {
 
     /// A client has begun to fetch everything that there is.
     pub(super) fn came(&mut self, client: &ClientId, now: Instant) {
-        self.clients.remove(client);
+        let with = |topic| Notification { client: client.to_bytes(), topic: Bytes::from_static(topic) };
+        self.clients.extract_if(with(&[])..=with(&[0xff; TOPIC_BYTES]), |_, _| true).for_each(drop);
         if self.came.len() < WAKE_CLIENTS_MAX {
             self.came.insert(client.clone(), now);
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, arrived: Notification) {
+        if self.acknowledged.len() < WAKE_CLIENTS_MAX {
+            self.acknowledged.push(arrived);
         }
     }
 
@@ -82,14 +94,15 @@ impl Agenda {
     pub(super) fn take(&mut self, now: Instant) -> Due {
         self.resting.retain(|_, until| *until > now);
         let groups: Vec<GroupId> = due(&self.groups, |news| news.at <= now, WAKE_GROUPS_AT_ONCE);
-        let clients: Vec<ClientId> = due(&self.clients, |at| *at <= now, WAKE_CLIENTS_AT_ONCE);
+        let clients = self.clients.extract_if(.., |_, at| *at <= now).take(WAKE_CLIENTS_AT_ONCE);
         let came: Vec<ClientId> = due(&self.came, |_| true, WAKE_CLIENTS_AT_ONCE);
         Due {
             groups: groups
                 .into_iter()
                 .filter_map(|group| self.groups.remove(&group).map(|news| (group, news.author)))
                 .collect(),
-            clients: clients.into_iter().filter(|client| self.clients.remove(client).is_some()).collect(),
+            clients: clients.map(|(news, _)| news).collect(),
+            acknowledged: std::mem::take(&mut self.acknowledged),
             came: came.into_iter().filter_map(|client| self.came.remove_entry(&client)).collect(),
         }
     }
@@ -117,6 +130,10 @@ mod tests {
         ClientId::new(name.as_bytes()).expect("a client id")
     }
 
+    fn news(client: &ClientId) -> Notification {
+        Notification { client: client.to_bytes(), topic: vec![7; TOPIC_BYTES].into() }
+    }
+
     #[test]
     fn much_news_of_a_group_is_looked_after_once_and_a_large_group_more_rarely() {
         let (mut agenda, begin, ann) = (Agenda::default(), Instant::now(), client("ann"));
@@ -138,11 +155,11 @@ mod tests {
     #[test]
     fn who_comes_by_itself_is_not_called() {
         let (mut agenda, now) = (Agenda::default(), Instant::now());
-        agenda.call(client("ann"), now);
-        agenda.call(client("bob"), now);
+        agenda.call(news(&client("ann")), now);
+        agenda.call(news(&client("bob")), now);
         agenda.came(&client("ann"), now);
         let due = agenda.take(now);
-        assert_eq!((due.clients, due.came), (vec![client("bob")], vec![(client("ann"), now)]));
+        assert_eq!((due.clients, due.came), (vec![news(&client("bob"))], vec![(client("ann"), now)]));
         assert_eq!(agenda.take(now), Due::default());
     }
 
@@ -150,10 +167,10 @@ mod tests {
     fn what_waits_is_bounded_and_comes_in_parts() {
         let (mut agenda, now) = (Agenda::default(), Instant::now());
         let name = |n: usize| ClientId::new(n.to_be_bytes().to_vec()).expect("a client id");
-        let taken = (0..WAKE_CLIENTS_MAX + 10).filter(|n| agenda.call(name(*n), now)).count();
+        let taken = (0..WAKE_CLIENTS_MAX + 10).filter(|n| agenda.call(news(&name(*n)), now)).count();
         assert_eq!(taken, WAKE_CLIENTS_MAX);
         assert_eq!(agenda.take(now).clients.len(), WAKE_CLIENTS_AT_ONCE);
-        agenda.call(client("later"), now + WAKE_PAUSE);
+        agenda.call(news(&client("later")), now + WAKE_PAUSE);
         agenda.hurry(now);
         let mut left = 0;
         while let part @ 1.. = agenda.take(now).clients.len() {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use http::{HeaderMap, StatusCode, Uri, header::RETRY_AFTER};
+use http::{HeaderMap, StatusCode, header::RETRY_AFTER};
 
 /// The cluster gives a wake-up up after about an hour anyway.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
@@ -65,13 +65,12 @@ pub(super) fn retry_after(headers: &HeaderMap, now_ms: u64) -> Option<Duration> 
     Some(pause.min(RETRY_AFTER_MAX))
 }
 
-/// The push service's own words for the log, without the secret parts of the endpoint, which some repeat.
-pub(super) fn reason(headers: &HeaderMap, body: &[u8], endpoint: &Uri) -> String {
+/// The push service's own words for the log, without `secret`, which some repeat: an endpoint's path, or a device token.
+pub(super) fn reason(headers: &HeaderMap, body: &[u8], secret: &str) -> String {
     // Windows' push service answers in headers.
     let described =
         ["x-wns-error-description", "x-wns-status"].into_iter().find_map(|name| headers.get(name));
     let mut words = String::from_utf8_lossy(described.map_or(body, |value| value.as_bytes())).into_owned();
-    let secret = endpoint.path_and_query().map_or("", |secret| secret.as_str());
     if secret.len() > 1 {
         words = words.replace(secret, "/...");
     }
@@ -109,13 +108,12 @@ mod tests {
 
     #[test]
     fn a_reason_is_one_short_line_without_the_endpoint() {
-        let endpoint =
-            Uri::from_static("https://push.example/wpush/v2/gAAAAABsecret-1?token=AwYAAAC%2bsecond99");
-        let said = |body: &str| reason(&HeaderMap::new(), body.as_bytes(), &endpoint);
+        let endpoint = "/wpush/v2/gAAAAABsecret-1?token=AwYAAAC%2bsecond99";
+        let said = |body: &str| reason(&HeaderMap::new(), body.as_bytes(), endpoint);
         assert_eq!(said("{\"reason\":\n \"BadWebPushTopic\"}"), "{\"reason\": \"BadWebPushTopic\"}");
         assert_eq!(said("no gAAAAABsecret-1, nor AwYAAAC+second99"), "no ..., nor AwYAAAC+...");
-        assert_eq!(said(&format!("POST {endpoint}")), "POST https://push.example/...");
+        assert_eq!(said(&format!("POST https://push.example{endpoint}")), "POST https://push.example/...");
         assert_eq!(said(&"x".repeat(5000)).len(), REASON_CHARS_MAX);
-        assert_eq!(reason(&headers("x-wns-status", "dropped"), b"", &endpoint), "dropped");
+        assert_eq!(reason(&headers("x-wns-status", "dropped"), b"", endpoint), "dropped");
     }
 }

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use concordat_proto::{
-    log::v1::{WelcomeRecipient, content::Content},
+    log::v1::{self as log, WelcomeRecipient, content::Content},
     ordering::v1::GroupSubmission,
+    push::topic,
 };
 use group_log::{ClientId, GroupId, flags::Flags};
 use tokio::time::Instant;
@@ -20,6 +21,16 @@ pub(crate) struct News {
     is_for_members: bool,
 }
 
+/// Whether an entry notifies the members of its group.
+pub(crate) fn notifies(content: Option<&log::Content>) -> bool {
+    let flags = content.and_then(|content| content.mls_message()).map(Flags::of).unwrap_or_default();
+    match content.and_then(|content| content.content.as_ref()) {
+        Some(Content::Application(_)) => !flags.has(Flags::QUIET),
+        Some(Content::Side(_) | Content::Late(_)) => true,
+        _ => flags.has(Flags::WAKES),
+    }
+}
+
 impl News {
     pub(crate) fn of(submission: &GroupSubmission) -> Option<Self> {
         let in_commit: &[WelcomeRecipient] =
@@ -27,12 +38,7 @@ impl News {
                 Some(Content::Commit(commit)) => &commit.recipients,
                 _ => &[],
             };
-        let content = submission.content.as_ref();
-        let flags = content.and_then(|content| content.mls_message()).map(Flags::of).unwrap_or_default();
-        let is_for_members = match content.and_then(|content| content.content.as_ref()) {
-            Some(Content::Application(_)) => !flags.has(Flags::QUIET),
-            _ => flags.has(Flags::WAKES),
-        };
+        let is_for_members = notifies(submission.content.as_ref());
         let welcomed = in_commit.iter().chain(&submission.recipients);
         let welcomed = welcomed.filter(|to| to.client_id != submission.author);
         // Copies, so that the submission is not kept.
@@ -49,7 +55,10 @@ impl News {
     pub(crate) fn announce(self, wakeups: &Wakeups, on_branch: bool) {
         if !self.is_for_members {
             let at = Instant::now() + WAKE_PAUSE;
-            return self.welcomed.into_iter().for_each(|client| wakeups.call_at(client, at));
+            return self
+                .welcomed
+                .into_iter()
+                .for_each(|client| wakeups.call_at(client.to_bytes(), topic(self.group.as_bytes()), at));
         }
         wakeups.news(&self.group, Some(&self.author), self.welcomed);
         if on_branch {
@@ -60,8 +69,6 @@ impl News {
 
 #[cfg(test)]
 mod tests {
-    use concordat_proto::log::v1 as log;
-
     use super::*;
 
     #[test]

@@ -77,7 +77,7 @@ impl Service {
     fn push(&self, is_private: bool, proxy: Option<Proxy>) -> Push {
         let mut hosts = PushHosts::default();
         if is_private { &mut hosts.private } else { &mut hosts.public }.push(self.host().parse().unwrap());
-        let parts = WakeupParts { hosts, vapid: None, ca: Some(self.ca.path().to_owned()), proxy };
+        let parts = WakeupParts { hosts, ca: Some(self.ca.path().to_owned()), proxy, ..Default::default() };
         Push::new(parts, Randomness::from_seed(1), SystemClock::shared()).unwrap()
     }
 
@@ -121,7 +121,7 @@ async fn a_wake_up_is_retried_only_if_that_can_help() {
         (&["/429", "/201"], true),
     ] {
         let subscriptions = paths.iter().map(|path| service.at(path)).collect();
-        let woken = push.wake(ClientWakeups { client_id: Bytes::new(), subscriptions }).await;
+        let woken = push.wake(ClientWakeups { subscriptions, ..Default::default() }).await;
         assert_eq!(woken.is_told, is_told, "{paths:?}");
     }
 }
@@ -130,7 +130,7 @@ async fn a_wake_up_is_retried_only_if_that_can_help() {
 async fn retry_after_pauses_one_subscription_or_with_503_the_whole_host() {
     let service = Service::start().await;
     let push = service.push(true, None);
-    let post = async |path| push.post(&service.at(path)).await;
+    let post = async |path| push.post(&service.at(path), &[]).await;
     assert_eq!([post("/429/later").await, post("/429/later").await], [Posted::Failed, Posted::Deferred]);
     assert_eq!(post("/201").await, Posted::Taken);
     assert_eq!([post("/503/later").await, post("/201").await], [Posted::Failed, Posted::Deferred]);
@@ -145,7 +145,10 @@ async fn a_proxy_is_used_unless_the_host_is_excepted_and_opens_no_way_to_private
     let service = Service::start().await;
     let (url, lines) = service.proxy().await;
     let post = async |is_private, exceptions| {
-        service.push(is_private, Some(Proxy::new(&url, exceptions).unwrap())).post(&service.at("/201")).await
+        service
+            .push(is_private, Some(Proxy::new(&url, exceptions).unwrap()))
+            .post(&service.at("/201"), &[])
+            .await
     };
     assert_eq!([post(false, "").await, post(false, "*").await], [Posted::Failed; 2]);
     assert_eq!(post(true, "localhost").await, Posted::Taken);

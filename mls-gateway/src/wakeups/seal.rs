@@ -1,7 +1,12 @@
-//! The payload of a push message, encrypted for one device (RFC 8291, with the coding of RFC 8188). It is the same for everybody and always
-//! of the same length, so it says nothing but that there is something to fetch.
+//! The payload of a push message, encrypted for one device and always of the same length. For Web Push it is a constant (RFC 8291, with
+//! the coding of RFC 8188), and for APNs and FCM the topic.
 
-use aes_gcm::{Aes128Gcm, KeyInit, Nonce, aead::Aead};
+use aes_gcm::{
+    Aes128Gcm, KeyInit, Nonce,
+    aead::{Aead, Payload},
+};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use concordat_proto::push::{PAYLOAD_FORMAT, TOPIC_BYTES};
 use hkdf::Hkdf;
 use p256::{PublicKey, SecretKey, ecdh::diffie_hellman, elliptic_curve::sec1::ToEncodedPoint};
 use service_kit::rng::Randomness;
@@ -42,6 +47,14 @@ pub(super) fn seal(payload: &[u8], device: &[u8], auth: &[u8], rng: &Randomness)
     seal_with(payload, &public_key(device)?, auth, &ours, rng.bytes())
 }
 
+/// Encrypts a topic under a device's key. An unknown topic is all zeros.
+pub(super) fn seal_topic(topic: &[u8], key: &[u8], nonce: [u8; 12]) -> Option<String> {
+    let topic: [u8; TOPIC_BYTES] = topic.try_into().unwrap_or_default();
+    let payload = Payload { msg: &topic, aad: &[PAYLOAD_FORMAT] };
+    let sealed = Aes128Gcm::new_from_slice(key).ok()?.encrypt(Nonce::from_slice(&nonce), payload).ok()?;
+    Some(URL_SAFE_NO_PAD.encode([&[PAYLOAD_FORMAT][..], &nonce, &sealed].concat()))
+}
+
 fn seal_with(
     payload: &[u8],
     device: &PublicKey,
@@ -76,8 +89,6 @@ fn expand<const N: usize>(salt: &[u8], secret: &[u8], info: &[u8]) -> Result<[u8
 
 #[cfg(test)]
 mod tests {
-    use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-
     use super::*;
 
     fn bytes(text: &str) -> Vec<u8> {

@@ -11,13 +11,14 @@ use concordat_proto::ordering::v1::{
     ClientWakeups, Command, FindSleepersResponse, ForgetWakeup, NoteWakeups, TakeWakeups,
     command::Command as Kind,
 };
+use concordat_proto::push::{Notification, topic};
 use futures::{StreamExt, stream};
 use group_log::{ClientId, GroupId, fork::Mode, membership::refuted_clients};
 use lru::LruCache;
 use service_kit::{clock::ticker, tls::TlsError};
 use tokio::{
     sync::Semaphore,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -30,9 +31,9 @@ use crate::{
     delivery::Delivery,
     error::GatewayError,
     limits::{
-        ALONE_AGAIN, ALONE_REMEMBERED, DIRECTORY_SHARD, OVERDUE_INTERVAL, POSTS_AT_ONCE, SLEEPERS_MAX,
-        STOPPING_PAUSE, TAKEN_AT_ONCE, WAKE_CLIENTS_MAX, WAKE_GROUPS_AT_ONCE, WAKE_PAUSE, WAKE_RETRY,
-        WAKE_TICK, WAKEUPS_TAKEN_MAX,
+        ACKNOWLEDGE_WAIT, ALONE_AGAIN, ALONE_REMEMBERED, DIRECTORY_SHARD, OVERDUE_INTERVAL, POSTS_AT_ONCE,
+        SLEEPERS_MAX, STOPPING_PAUSE, TAKEN_AT_ONCE, WAKE_CLIENTS_MAX, WAKE_GROUPS_AT_ONCE, WAKE_PAUSE,
+        WAKE_RETRY, WAKE_TICK, WAKE_TOPICS_MAX, WAKEUPS_TAKEN_MAX,
     },
     metrics,
 };
@@ -44,8 +45,8 @@ pub(crate) struct Waker {
     push: Arc<Push>,
     /// Takes that are being posted.
     room: Arc<Semaphore>,
-    /// Clients that were woken without a quorum, and when.
-    woken_alone: LruCache<ClientId, Instant>,
+    /// Clients that were woken without a quorum, with the topics and times.
+    woken_alone: LruCache<Bytes, Vec<(Bytes, Instant)>>,
     /// Clients that have come, of which the cluster could not be told.
     untold: HashMap<Bytes, Instant>,
 }
@@ -112,25 +113,31 @@ impl Waker {
 
     /// Does what is due, and what others have not done if `with_overdue`. False if there was nothing.
     async fn look(&mut self, with_overdue: bool) -> bool {
-        let Due { groups, clients, came } = self.wakeups.agenda.lock().take(Instant::now());
+        let Due { groups, clients, came, acknowledged } = self.wakeups.agenda.lock().take(Instant::now());
+        for Notification { client, topic } in acknowledged {
+            if let Some(woken) = self.woken_alone.get_mut(&client) {
+                woken.retain(|(of, _)| !topic.is_empty() && *of != topic);
+            }
+        }
         if groups.is_empty() && clients.is_empty() && came.is_empty() && !with_overdue {
             return false;
         }
         for (client, _) in &came {
-            self.woken_alone.pop(client);
+            self.woken_alone.pop(&client.to_bytes());
         }
         self.take_back(came.iter().map(|(client, at)| (client.to_bytes(), *at)).collect()).await;
-        let mut concerned: BTreeSet<Bytes> = clients.iter().map(ClientId::to_bytes).collect();
+        let mut concerned = BTreeSet::from_iter(clients);
         let members = stream::iter(groups).map(|(group, author)| {
             let this = &*self;
             async move { this.members_but(group, author).await }
         });
         let found: Vec<_> = members.buffer_unordered(WAKE_GROUPS_AT_ONCE).collect().await;
         concerned.extend(found.into_iter().flatten());
-        let concerned: Vec<Bytes> = concerned.into_iter().collect();
-        let parts: Vec<&[Bytes]> = concerned.chunks(SLEEPERS_MAX).collect();
+        let concerned: Vec<_> = concerned.into_iter().collect();
+        let parts: Vec<_> = concerned.chunks(SLEEPERS_MAX).collect();
         for part in if parts.is_empty() && with_overdue { vec![&[][..]] } else { parts } {
-            match self.delivery.cluster.reader.sleepers(part.to_vec()).await {
+            let (clients, topics) = Notification::unzip(part.to_vec());
+            match self.delivery.cluster.reader.sleepers(clients, topics).await {
                 Ok(found) => self.wake(found).await,
                 // Nobody can be asked now.
                 Err(error) => {
@@ -142,14 +149,15 @@ impl Waker {
         true
     }
 
-    fn later(&self, clients: &[Bytes]) {
-        for client in clients.iter().filter_map(|client| ClientId::new(client.clone()).ok()) {
-            self.wakeups.call_at(client, Instant::now() + WAKE_RETRY);
+    fn later(&self, all: &[Notification]) {
+        for Notification { client, topic } in all.iter().cloned() {
+            self.wakeups.call_at(client, topic, Instant::now() + WAKE_RETRY);
         }
     }
 
     /// The members of a group, without the devices of the one who needs not be told.
-    async fn members_but(&self, group: GroupId, author: Option<ClientId>) -> Vec<Bytes> {
+    async fn members_but(&self, group: GroupId, author: Option<ClientId>) -> Vec<Notification> {
+        let topic = topic(group.as_bytes());
         match self.delivery.members(&group).await {
             Ok(members) => {
                 let stamps = self.delivery.copy(&group).and_then(|copy| copy.rows.stamps().ok());
@@ -159,7 +167,9 @@ impl Waker {
                     .iter()
                     .filter(|member| !refuted.contains(member))
                     .filter(|member| Some(member.person()) != author.as_ref().map(ClientId::person));
-                others.map(ClientId::to_bytes).collect()
+                others
+                    .map(|member| Notification { client: member.to_bytes(), topic: topic.clone() })
+                    .collect()
             }
             Err(error) if error.is_unreached() => {
                 self.wakeups.news(&group, author.as_ref(), Vec::new());
@@ -176,7 +186,7 @@ impl Waker {
     async fn take_back(&mut self, came: Vec<(Bytes, Instant)>) {
         for part in came.chunks(SLEEPERS_MAX) {
             let ids = part.iter().map(|(client, _)| client.clone()).collect();
-            let woken: HashSet<Bytes> = match self.delivery.cluster.reader.sleepers(ids).await {
+            let woken: HashSet<Bytes> = match self.delivery.cluster.reader.sleepers(ids, Vec::new()).await {
                 Ok(found) => found.woken.into_iter().collect(),
                 Err(_) => part.iter().map(|(client, _)| client.clone()).collect(),
             };
@@ -188,9 +198,7 @@ impl Waker {
             if order(&self.delivery, Kind::NoteWakeups(note)).await.is_ok() {
                 // Whoever had news for them since they came may have taken them for woken.
                 let late = part.into_iter().filter(|(_, at)| at.elapsed() > WAKE_PAUSE);
-                late.filter_map(|(client, _)| ClientId::new(client).ok()).for_each(|client| {
-                    self.wakeups.call_at(client, Instant::now());
-                });
+                late.for_each(|(client, _)| self.wakeups.call_at(client, Bytes::new(), Instant::now()));
             } else if self.untold.len() < WAKE_CLIENTS_MAX {
                 // What can not be said now is said later.
                 self.untold.extend(part);
@@ -199,37 +207,42 @@ impl Waker {
     }
 
     async fn wake(&mut self, found: FindSleepersResponse) {
-        let FindSleepersResponse { sleeping, mut others, overdue, .. } = found;
-        let mut own: Vec<Bytes> =
-            sleeping.into_iter().chain(overdue).collect::<HashSet<_>>().into_iter().collect();
+        let sleeping = Notification::zip(found.sleeping, found.sleeping_topics);
+        let overdue = Notification::zip(found.overdue, found.overdue_topics);
+        let mut own = Vec::from_iter(BTreeSet::from_iter(sleeping.into_iter().chain(overdue)));
+        let mut others = Notification::zip(found.others, found.other_topics);
         while !own.is_empty() || !others.is_empty() {
             let part =
-                |clients: &mut Vec<Bytes>| clients.split_off(clients.len().saturating_sub(WAKEUPS_TAKEN_MAX));
-            let (client_ids, others) = (part(&mut own), part(&mut others));
+                |all: &mut Vec<Notification>| all.split_off(all.len().saturating_sub(WAKEUPS_TAKEN_MAX));
+            let (own, (others, other_topics)) = (part(&mut own), Notification::unzip(part(&mut others)));
+            let (client_ids, topics) = Notification::unzip(own.clone());
             let taker = Bytes::copy_from_slice(&self.delivery.rng.bytes::<16>());
-            let take = TakeWakeups { taker: taker.clone(), client_ids: client_ids.clone(), others };
+            let take = TakeWakeups { taker: taker.clone(), client_ids, others, topics, other_topics };
             match order(&self.delivery, Kind::TakeWakeups(take)).await {
                 Ok(Final::WakeupsTaken(taken)) => self.post(Some(taker), taken.clients).await,
-                Err(error) if error.is_unreached() => self.wake_alone(client_ids).await,
+                Err(error) if error.is_unreached() => self.wake_alone(own).await,
                 // If it was done without our hearing of it, it is overdue before long.
-                Ok(_) | Err(_) => self.later(&client_ids),
+                Ok(_) | Err(_) => self.later(&own),
             }
         }
     }
 
     /// Wakes clients without asking the others, each once in a while.
-    async fn wake_alone(&mut self, clients: Vec<Bytes>) {
+    async fn wake_alone(&mut self, all: Vec<Notification>) {
         let now = Instant::now();
         let mut found = Vec::new();
-        for client_id in clients {
+        for Notification { client: client_id, topic } in all {
             let Ok(client) = ClientId::new(client_id.clone()) else { continue };
-            if self.woken_alone.get(&client).is_some_and(|at| now < *at + ALONE_AGAIN) {
+            let woken = self.woken_alone.get_or_insert_mut(Bytes::copy_from_slice(&client_id), Vec::new);
+            woken.retain(|(_, at)| now < *at + ALONE_AGAIN);
+            if woken.iter().any(|(of, _)| *of == topic) {
                 continue;
             }
             let Ok(wakeups) = self.delivery.cluster.reader.wakeups(&client, false).await else { continue };
-            self.woken_alone.put(client, now);
+            woken.push((Bytes::copy_from_slice(&topic), now));
+            woken.drain(..woken.len().saturating_sub(WAKE_TOPICS_MAX));
             let subscriptions = wakeups.into_iter().filter_map(|wakeup| wakeup.subscription).collect();
-            found.push(ClientWakeups { client_id, subscriptions });
+            found.push(ClientWakeups { client_id, subscriptions, topic });
         }
         self.post(None, found).await;
     }
@@ -245,23 +258,33 @@ impl Waker {
         tokio::spawn(async move {
             let posting = stream::iter(clients).map(|client| push.wake(client));
             let done: Vec<Woken> = posting.buffer_unordered(POSTS_AT_ONCE).collect().await;
-            let woken: Vec<Bytes> =
-                done.iter().filter(|client| client.is_told).map(|client| client.client_id.clone()).collect();
+            let (woken, woken_topics) =
+                Notification::unzip(done.iter().filter(|of| of.is_told).map(|of| of.news.clone()));
             if let Some(taker) = taker.filter(|_| !woken.is_empty()) {
-                let note = NoteWakeups { taker, woken, came: Vec::new() };
+                let note = NoteWakeups { taker, woken, woken_topics, ..NoteWakeups::default() };
                 // If nobody hears of it, they are woken once more.
                 let _ = order(&delivery, Kind::NoteWakeups(note)).await;
             }
-            for Woken { client_id, gone, .. } in done {
+            for Woken { news, gone, .. } in done {
                 for endpoint in gone {
                     // If it fails, the push service says so again the next time.
-                    let forget = ForgetWakeup { client_id: client_id.clone(), endpoint };
+                    let forget = ForgetWakeup { client_id: news.client.clone(), endpoint };
                     let _ = order(&delivery, Kind::ForgetWakeup(forget)).await;
                 }
             }
             drop((room, hold));
         });
     }
+}
+
+/// A notification has arrived. Its reader waits for this before it reads the group, so each message is either read or notifies again.
+pub(crate) async fn acknowledge(delivery: &Delivery, arrived: Notification) {
+    let Some(wakeups) = &delivery.wakeups else { return };
+    wakeups.agenda.lock().acknowledge(arrived.clone());
+    let (came, came_topics) = Notification::unzip([arrived]);
+    let note = NoteWakeups { came, came_topics, ..NoteWakeups::default() };
+    // Without a quorum the reader still has to show its message.
+    let _ = timeout(ACKNOWLEDGE_WAIT, order(delivery, Kind::NoteWakeups(note))).await;
 }
 
 /// Brings a command to the directory.

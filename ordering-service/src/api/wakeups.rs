@@ -2,12 +2,16 @@
 //!
 //! A device listens while a gateway receives its Welcomes live, through whichever node. So that is what nodes ask one another.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use concordat_proto::{
     log::v1::Refused,
     ordering::v1::{FindSleepersRequest, FindSleepersResponse, GetWakeupsRequest, GetWakeupsResponse},
+    push::Notification,
     raft::v1::FindListenersRequest,
 };
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -47,8 +51,8 @@ pub(crate) async fn sleepers(
     scope: &ClientScope,
     request: FindSleepersRequest,
 ) -> Result<FindSleepersResponse, ApiError> {
-    let clients = request.client_ids;
-    check_clients(&clients)?;
+    check_clients(&request.client_ids)?;
+    let clients = Notification::zip(request.client_ids, request.topics);
     let directory = directory(node, false).await?;
     let now_ms = node.clock.now_ms();
     let read = blocking(move || {
@@ -56,13 +60,24 @@ pub(crate) async fn sleepers(
         Ok((sleepers, directory.reader().overdue_wakeups(now_ms, limits::OVERDUE_WAKEUPS)?))
     });
     let (Sleepers { to_wake, woken }, overdue) = read.await?;
-    let listening = listening_anywhere(node, &to_wake).await;
-    let speaks_for = |client: &Bytes| scope.check(client).is_ok();
-    let (sleeping, others) =
-        to_wake.into_iter().filter(|client| !listening.contains(client)).partition(speaks_for);
-    let woken = woken.into_iter().filter(speaks_for).collect();
-    let overdue = overdue.into_iter().filter(speaks_for).collect();
-    Ok(FindSleepersResponse { sleeping, others, woken, overdue })
+    let asleep: BTreeSet<Bytes> = to_wake.iter().map(|news| news.client.clone()).collect();
+    let listening = listening_anywhere(node, &Vec::from_iter(asleep)).await;
+    let is_own = |news: &Notification| scope.check(&news.client).is_ok();
+    let (sleeping, others): (Vec<_>, Vec<_>) =
+        to_wake.into_iter().filter(|news| !listening.contains(&news.client)).partition(is_own);
+    let woken = woken.into_iter().filter(|client| scope.check(client).is_ok()).collect();
+    let ((sleeping, sleeping_topics), (others, other_topics)) =
+        (Notification::unzip(sleeping), Notification::unzip(others));
+    let (overdue, overdue_topics) = Notification::unzip(overdue.into_iter().filter(is_own));
+    Ok(FindSleepersResponse {
+        sleeping,
+        others,
+        woken,
+        overdue,
+        sleeping_topics,
+        other_topics,
+        overdue_topics,
+    })
 }
 
 /// Those of the clients that listen through this node.

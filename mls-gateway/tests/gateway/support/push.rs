@@ -102,7 +102,7 @@ impl PushService {
     /// For a gateway that may post here.
     pub fn parts(&self) -> WakeupParts {
         let hosts = PushHosts { private: vec![self.host.parse().unwrap()], ..PushHosts::default() };
-        WakeupParts { hosts, vapid: None, ca: Some(self.ca.clone()), proxy: None }
+        WakeupParts { hosts, ca: Some(self.ca.clone()), ..Default::default() }
     }
 
     /// Where a device can be woken.

@@ -3,14 +3,16 @@
 use bytes::Bytes;
 use concordat_proto::{
     convert::refused,
-    log::v1::{AccountRecord, Reason},
+    log::v1::{AccountRecord, MutedGroups, Reason},
     ordering::v1::{AccountChanged, ChangeAccount, WriteRecord, outcome::Outcome},
+    push::{MUTED_RECORD, Notification},
 };
 use group_log::{
     account::digest,
     account_records::{self, Denied, MAX_KEY_BYTES, Usage},
     person::person_of,
 };
+use prost::Message;
 
 use super::{accounts, apply::Origin, batch::Batch, keys::RowKey, reader::ShardReader, shard::Rows};
 use crate::storage::error::StorageError;
@@ -68,6 +70,21 @@ pub(super) fn write(
         Err(denied) => return Ok(Outcome::Refused(refused(Reason::TooLarge, denied, []))),
     };
     Ok(Outcome::AccountChanged(AccountChanged { number }))
+}
+
+/// Whether the client's person has muted the group. `row` reads a row. A record that cannot be decoded mutes nothing.
+pub(super) fn is_muted(
+    row: impl FnOnce(&RowKey<'_>) -> Result<Option<Bytes>, StorageError>,
+    Notification { client, topic }: &Notification,
+    now_ms: u64,
+) -> Result<bool, StorageError> {
+    if topic.is_empty() {
+        return Ok(false);
+    }
+    let row =
+        row(&RowKey::AccountRecord { person: &digest(person_of(client)), key: MUTED_RECORD.as_bytes() })?;
+    let muted = row.and_then(|row| MutedGroups::decode(row.slice(size_of::<u64>().min(row.len())..)).ok());
+    Ok(muted.is_some_and(|muted| muted.mutes(topic, now_ms)))
 }
 
 /// Deletes all records of a person.

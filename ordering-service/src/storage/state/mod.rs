@@ -36,6 +36,7 @@ mod stamps;
 #[cfg(test)]
 mod tests;
 mod voids;
+mod wakeup_row;
 mod wakeups;
 
 pub use branches::{KnownGateway, OpenCollection};

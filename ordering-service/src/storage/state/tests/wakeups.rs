@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use concordat_proto::{
     log::v1::PushSubscription,
     ordering::v1::{ForgetWakeup, NoteWakeups, RegisterWakeup, TakeWakeups, UseRules},
+    push::{Notification, topic},
 };
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
     storage::limits::{
-        WAKEUP_AGAIN_MS, WAKEUP_AGE_MS, WAKEUP_TIMEOUT_MS, WAKEUP_TRIES, WAKEUPS_PER_CLIENT, WAKEUPS_TAKEN,
+        WAKEUP_AGAIN_MS, WAKEUP_AGE_MS, WAKEUP_TIMEOUT_MS, WAKEUP_TOPICS, WAKEUP_TRIES, WAKEUPS_PER_CLIENT,
+        WAKEUPS_TAKEN,
     },
     types::DIRECTORY,
 };
@@ -47,11 +49,16 @@ fn taker(gateway: u8) -> Bytes {
 
 fn take(gateway: u8, clients: &[&str], others: &[&str]) -> Bytes {
     let (client_ids, others) = (ids(clients), ids(others));
-    encode(Cmd::TakeWakeups(TakeWakeups { taker: taker(gateway), client_ids, others }))
+    encode(Cmd::TakeWakeups(TakeWakeups { taker: taker(gateway), client_ids, others, ..Default::default() }))
 }
 
 fn note(gateway: u8, woken: &[&str], came: &[&str]) -> Bytes {
-    encode(Cmd::NoteWakeups(NoteWakeups { taker: taker(gateway), woken: ids(woken), came: ids(came) }))
+    encode(Cmd::NoteWakeups(NoteWakeups {
+        taker: taker(gateway),
+        woken: ids(woken),
+        came: ids(came),
+        ..Default::default()
+    }))
 }
 
 /// Whom the gateway is to wake, and at how many places.
@@ -66,7 +73,7 @@ fn is_taken(machine: &mut Machine, gateway: u8) -> bool {
 }
 
 fn overdue(machine: &Machine) -> Vec<Bytes> {
-    machine.reader.overdue_wakeups(machine.at_ms, 10).unwrap()
+    Notification::unzip(machine.reader.overdue_wakeups(machine.at_ms, 10).unwrap()).0
 }
 
 #[test]
@@ -85,7 +92,8 @@ fn one_gateway_wakes_a_client_and_nobody_again_before_it_has_come() {
 
     let mut machine = machine.restart();
     assert!(!is_taken(&mut machine, 2), "it was woken");
-    let found = machine.reader.sleepers(&ids(&["bob", "carol"]), machine.at_ms).unwrap();
+    let found =
+        machine.reader.sleepers(&Notification::zip(ids(&["bob", "carol"]), vec![]), machine.at_ms).unwrap();
     assert_eq!((found.to_wake, found.woken), (vec![], ids(&["bob"])));
     machine.apply_one(note(2, &[], &["bob"]));
     assert!(is_taken(&mut machine, 2), "it has come since");
@@ -112,6 +120,34 @@ fn what_a_lost_gateway_has_taken_is_done_by_others_a_bounded_number_of_times() {
     assert!(!overdue(&Machine { at_ms: machine.at_ms + WAKEUP_TIMEOUT_MS * 2, ..machine }).is_empty());
 }
 
+fn is_taken_for(machine: &mut Machine, gateway: u8, group: usize) -> bool {
+    let (client_ids, topics) = (ids(&["bob"]), vec![topic(&group.to_be_bytes())]);
+    let take = TakeWakeups { taker: taker(gateway), client_ids, topics, ..Default::default() };
+    !taken(&machine.apply_one(encode(Cmd::TakeWakeups(take)))).is_empty()
+}
+
+#[test]
+fn from_level_14_each_group_notifies_once_and_is_acknowledged_by_itself() {
+    let mut machine = machine();
+    machine.apply_one(register("bob", "phone"));
+    assert!(is_taken_for(&mut machine, 1, 1) && !is_taken_for(&mut machine, 2, 2), "as older nodes decide");
+    machine.apply([encode(Cmd::UseRules(UseRules { rules: 14 })), note(1, &[], &["bob"])]);
+    assert!(is_taken_for(&mut machine, 1, 1) && is_taken_for(&mut machine, 2, 2));
+    let mut machine = machine.restart();
+    let first = NoteWakeups {
+        came: ids(&["bob"]),
+        came_topics: vec![topic(&1usize.to_be_bytes())],
+        ..Default::default()
+    };
+    machine.apply_one(encode(Cmd::NoteWakeups(first)));
+    assert!(is_taken_for(&mut machine, 3, 1) && !is_taken_for(&mut machine, 3, 2));
+
+    assert!((3..10 * WAKEUP_TOPICS).all(|group| is_taken_for(&mut machine, 4, group)));
+    assert_eq!(machine.reader.overdue_wakeups(machine.at_ms + DAY, 1000).unwrap().len(), WAKEUP_TOPICS);
+    machine.apply_one(note(1, &[], &["bob"]));
+    assert_eq!(machine.reader.overdue_wakeups(machine.at_ms + DAY, 1000).unwrap(), []);
+}
+
 #[test]
 fn who_speaks_for_others_leaves_it_to_them() {
     let mut machine = machine();
@@ -134,7 +170,7 @@ fn a_client_that_does_not_come_is_woken_again_ever_more_rarely() {
         let since = machine.at_ms;
         while !machine
             .reader
-            .sleepers(&ids(&["bob"]), machine.at_ms)
+            .sleepers(&Notification::zip(ids(&["bob"]), vec![]), machine.at_ms)
             .unwrap()
             .to_wake
             .contains(&ids(&["bob"])[0])
