@@ -50,9 +50,12 @@ class Gateway:
 
 
 class Secured:
-    """A gateway with TLS that wants tokens, in front of a cluster of one node. DeMLS and DiMLS groups need `has_disk`."""
+    """A gateway with TLS that wants tokens, in front of a cluster of one node. DeMLS and DiMLS groups need `has_disk`.
 
-    def __init__(self, has_disk=False):
+    `flags` is called when the certificates exist, and returns more flags for the gateway.
+    """
+
+    def __init__(self, has_disk=False, flags=lambda _: []):
         self.folder = new_folder()
         self.certs = self.folder / "certs"
         subprocess.run([program("concordat-certs"), "init", str(self.certs)], check=True, stdout=subprocess.DEVNULL)
@@ -65,9 +68,10 @@ class Secured:
         _eventually(lambda: subprocess.run(bootstrap, check=True, capture_output=True))
         disk = ["--data-dir", str(self.folder / "gateway")] if has_disk else []
         self._start("mls-gateway", "--ordering", node, "--listen", listen, "--admin-listen", admin, "--token-keys",
-                    str(self.certs / "tokens.pem"), *disk, "--push-host", "push.invalid", *self._shown("gateway-1"))
+                    str(self.certs / "tokens.pem"), *disk, *flags(self), "--push-host", "push.invalid", *self._shown("gateway-1"))
         _eventually(lambda: urllib.request.urlopen(f"http://{admin}/readyz").close())
         self.address = f"https://{listen}"
+        self.admin = f"http://{admin}"
 
     def _shown(self, name):
         files = {"--tls-cert": f"{name}.pem", "--tls-key": f"{name}.key", "--tls-ca": "ca.pem"}

@@ -5,12 +5,12 @@
 
 mod write;
 
-use std::{env, io, path::Path};
+use std::{env, io, path::Path, time::Duration};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use mls_client::{
     Security,
-    app::{App, Connect, Search},
+    app::{App, Connect, PushKind, PushService, Search, read_notification},
 };
 
 const READER: &str = "ann";
@@ -49,7 +49,15 @@ async fn device(folder: &Path, gateway: &str, name: &str) -> anyhow::Result<()> 
                 tokio::spawn(async move { while events.next().await.is_some() {} });
                 open = Some(app);
             }
-            "close" => open.take().context("not connected")?.stop().await,
+            "preview" => {
+                let shown = read_notification(&options, argument, Duration::from_secs(25)).await;
+                ensure!(shown.kind == PushKind::Message, "{shown:?}");
+            }
+            "close" => {
+                if let Some(app) = open.take() {
+                    app.stop().await;
+                }
+            }
             _ => count = perform(open.as_ref().context("not connected")?, command, argument).await?,
         }
         println!("{count}");
@@ -61,6 +69,7 @@ async fn perform(app: &App, command: &str, argument: &str) -> anyhow::Result<usi
     match command {
         "list" => return Ok(app.conversations()?.len()),
         "sync" => app.sync().await?,
+        "register" => app.register_push(PushService::Apns, argument).await?,
         "update" => app.group(argument)?.update().await?,
         "notify" => return Ok(app.take_notifications()?.len()),
         "count" => return Ok(app.group(argument)?.messages(0, usize::MAX)?.len()),

@@ -5,6 +5,7 @@ Begin with `Client.connect`. Every call that can fail raises a `ConcordatError`,
 
 # build.sh installs this file as `concordat/__init__.py`. It adds what UniFFI cannot generate to the classes of `_native`.
 
+import asyncio
 import atexit
 import dataclasses
 import functools
@@ -16,6 +17,7 @@ from concordat import _native
 from concordat._native import *
 
 __all__ = _native.__all__
+_TOKEN_SECONDS = 30
 
 
 def _names(value: Any) -> Any:
@@ -39,7 +41,26 @@ def _progress(value: Any) -> Any:
     return _Progress(value) if callable(value) else value
 
 
-def _convert(owner: type, methods: str, parameter: str, convert: Callable[[Any], Any], annotation: str) -> None:
+class _TokenSource(_native.TokenSource):
+    """Calls a function on the library's thread, and awaits its result, if necessary, in the loop of the caller of `connect`."""
+
+    def __init__(self, function: Callable[[], Any]) -> None:
+        self._function, self._loop = function, asyncio.get_running_loop()
+
+    def token(self) -> str:
+        token = self._function()
+        if inspect.iscoroutine(token):
+            token = asyncio.run_coroutine_threadsafe(token, self._loop).result(_TOKEN_SECONDS)
+        if not isinstance(token, str):
+            raise TypeError(f"a token is a str, not {type(token).__name__}")
+        return token
+
+
+def _token_source(value: Any) -> Any:
+    return _TokenSource(value) if callable(value) else value
+
+
+def _convert(owner: object, methods: str, parameter: str, convert: Callable[[Any], Any], annotation: str) -> None:
     """Makes these methods pass one of their arguments through `convert`."""
 
     def wrap(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -56,7 +77,8 @@ def _convert(owner: type, methods: str, parameter: str, convert: Callable[[Any],
         return converting
 
     for name in methods.split():
-        setattr(owner, name, wrap(getattr(owner, name)))
+        method = vars(owner)[name]
+        setattr(owner, name, classmethod(wrap(method.__func__)) if isinstance(method, classmethod) else wrap(method))
 
 
 _NAMES = "str | typing.Iterable[str]"
@@ -66,6 +88,10 @@ _convert(_native.Group, "create_successor", "others", _names, _NAMES)
 _convert(_native.Group, "invite remove", "clients", _names, _NAMES)
 _convert(_native.Group, "send_data send_quietly send_transient queue", "data", _content, "str | bytes")
 _convert(_native.AttachmentStore, "upload download", "progress", _progress, "typing.Callable[[int, int], None] | None")
+_TOKEN = "typing.Callable[[], str | typing.Awaitable[str]] | None"
+_convert(_native.Client, "connect", "token_source", _token_source, _TOKEN)
+_convert(_native, "read_notification", "token_source", _token_source, _TOKEN)
+read_notification = _native.read_notification
 
 
 async def _iterate(stream: _native.EventStream) -> AsyncIterator[_native.ClientEvent]:

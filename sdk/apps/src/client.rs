@@ -8,8 +8,8 @@ use std::{
 use mls_client::{
     PushSubscription, Reordered, Transient,
     app::{
-        self, App, Connect, ConnectionState, Conversation, Error, Events, FoundItem, GroupKind, Invitations,
-        MemberKey, NewGroup, QueuedChange, SearchPage,
+        self, App, ConnectionState, Conversation, Error, Events, FoundItem, GroupKind, MemberKey, NewGroup,
+        PushService, QueuedChange, SearchPage,
     },
     text::name,
 };
@@ -23,9 +23,10 @@ use crate::{
     error::ConcordatError,
     event::{Event, EventStream},
     group::{Group, convert},
-    open::{Core, lock, work},
+    open::{Core, lock, options, work},
     people::{Device, Invitation, Preset, TransientMessage, WaitingChange},
     timeline::new_search,
+    token::{Token, TokenSource},
 };
 
 /// One device of a person, with its state file. It sends and receives in the background until it is stopped.
@@ -69,7 +70,8 @@ impl Client {
     ///
     /// `device` names this device, such as `phone`. Its client id is then `ann;device=phone`, and it joins the person's groups by itself.
     /// `state_key` is 32 random bytes that encrypt the state. A plain state is converted or, with `require_encrypted_state`, refused.
-    #[uniffi::constructor(default(gateway = None, token = None, ca = None, device = None, state_key = None, require_encrypted_state = false))]
+    /// `token_source` is a callback that takes the place of `token`. No token is written to disk.
+    #[uniffi::constructor(default(gateway = None, token = None, ca = None, device = None, state_key = None, require_encrypted_state = false, token_source = None))]
     #[allow(clippy::too_many_arguments, reason = "callers pass them by name")]
     pub async fn connect(
         id: String,
@@ -80,13 +82,11 @@ impl Client {
         device: Option<String>,
         state_key: Option<Vec<u8>>,
         require_encrypted_state: bool,
+        token_source: Option<Arc<dyn TokenSource>>,
     ) -> Result<Arc<Self>, ConcordatError> {
-        let mut options = Connect::new(id, state);
-        (options.device, options.state_key, options.security.ca) =
-            (device, state_key.map(Zeroizing::new), ca.map(Into::into));
-        options.require_encrypted_state = require_encrypted_state;
-        options.gateway = gateway.unwrap_or(options.gateway);
-        options.settings.invitations = Invitations::List;
+        let token = Token::new(token, token_source);
+        let mut options = options(id, state, gateway, token.clone(), ca, state_key);
+        (options.device, options.require_encrypted_state) = (device, require_encrypted_state);
         work(async move {
             let (core, app, events) = Core::open(options, token).await?;
             Ok(Arc::new(Client {
@@ -113,6 +113,32 @@ impl Client {
     /// Replaces the token. Call it before the last one expires.
     pub fn set_token(&self, token: String) -> Result<(), ConcordatError> {
         self.core.set_token(&token)
+    }
+
+    /// Closes the connection and unlocks the state file, as an app has to before it is suspended. It first tries for two seconds to send the
+    /// outbox. Handles and streams of events stay valid, and timelines can be read. Other calls fail until `resume`.
+    pub async fn pause(&self) -> Result<(), ConcordatError> {
+        self.core.run(async move |app| app.pause().await).await
+    }
+
+    /// Ends a pause. It does not wait for the gateway. If it fails, the client stays paused.
+    pub async fn resume(&self) -> Result<(), ConcordatError> {
+        self.core.run(async move |app| app.resume().await).await
+    }
+
+    /// Whether the client is paused.
+    pub fn is_paused(&self) -> bool {
+        self.core.app().is_ok_and(|app| app.is_paused())
+    }
+
+    /// Drops the connection and makes a new one at once. Call it when the system reports another network.
+    pub async fn network_changed(&self) -> Result<(), ConcordatError> {
+        self.core
+            .run(async move |app| {
+                app.network_changed().await;
+                Ok(())
+            })
+            .await
     }
 
     /// The state of the connection. A client that was stopped is offline.
@@ -241,6 +267,12 @@ impl Client {
         let subscription =
             PushSubscription { endpoint, public_key: public_key.into(), auth_secret: auth_secret.into() };
         self.core.run(async move |app| Ok(app.client().register_wakeup(subscription).await?)).await
+    }
+
+    /// Asks for a push notification through APNs or FCM when something arrives while this client is paused or stopped. `token` is the device
+    /// token, in hex for APNs. Call it at every start, and when the token changes.
+    pub async fn register_push(&self, service: PushService, token: String) -> Result<(), ConcordatError> {
+        self.core.run(async move |app| app.register_push(service, &token).await).await
     }
 
     /// Ends the push notifications to one endpoint, or to all.

@@ -1,5 +1,4 @@
-//! `mls-client` for apps in Kotlin and Python: MLS, DeMLS and DiMLS groups with one way to use them. Swift sources are generated too, but
-//! have never been compiled.
+//! `mls-client` for apps in Kotlin, Swift and Python: MLS, DeMLS and DiMLS groups with one way to use them.
 //!
 //! It converts the types of `mls_client::app`. UniFFI generates the code of each language from what is exported here, and its documentation
 //! from these comments. No call blocks its thread. Cancelling a call does not stop the operation.
@@ -11,8 +10,10 @@ mod event;
 mod group;
 mod open;
 mod people;
+mod push;
 mod shared;
 mod timeline;
+mod token;
 
 pub use self::{
     attachments::{AttachmentStore, EncryptedFile, Progress, decrypt_attachment, encrypt_attachment},
@@ -24,6 +25,8 @@ pub use self::{
     people::{
         Device, Invitation, Preset, Right, Role, Roles, TransientMessage, WaitingChange, WaitingMessage,
     },
+    push::read_notification,
+    token::{TokenError, TokenSource},
 };
 
 uniffi::setup_scaffolding!("concordat");

@@ -3,24 +3,23 @@
 use std::{
     fs,
     future::Future,
-    io::Write,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use mls_client::{
     ClientId,
-    app::{App, Connect, Error, ErrorReason, Events},
+    app::{App, Connect, Error, Events, Invitations},
 };
-use tempfile::NamedTempFile;
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use zeroize::Zeroizing;
 
-use crate::error::ConcordatError;
+use crate::{error::ConcordatError, token::Token};
 
 /// Threads that do the work of all clients of the process.
 const THREADS: usize = 2;
@@ -72,7 +71,7 @@ pub(crate) fn work<T: Send + 'static>(
 /// A client and everything that is under way in it.
 pub(crate) struct Core {
     id: ClientId,
-    token: Option<PathBuf>,
+    token: Option<Token>,
     /// Each call has a clone, and the state file is free when the last one is gone.
     app: Arc<Mutex<Option<App>>>,
     calls: TaskTracker,
@@ -91,13 +90,13 @@ impl Drop for Core {
 impl Core {
     /// Opens the state file, or makes a new one for this client, and begins to work. Needs a thread of the runtime.
     pub(crate) async fn open(
-        mut options: Connect,
-        token: Option<String>,
+        options: Connect,
+        token: Option<Token>,
     ) -> Result<(Arc<Self>, App, Events), Error> {
-        // The token file belongs to the client that holds the state's lock.
         let opened = tokio::task::block_in_place(|| options.open_store())?;
-        let token = token.map(|token| write_token(beside(&options.state), &token)).transpose()?;
-        options.security.token.clone_from(&token);
+        if token.is_some() {
+            remove_token_file(&options.state);
+        }
         let (app, events) = App::connect_over(opened, options).await?;
         let core = Core {
             id: app.client().id().clone(),
@@ -151,8 +150,14 @@ impl Core {
 
     /// Shows this token from now on.
     pub(crate) fn set_token(&self, token: &str) -> Result<(), ConcordatError> {
-        let without = || Error::malformed("this client has no token; connect with one first");
-        Ok(write_token(self.token.clone().ok_or_else(without)?, token).map(drop)?)
+        let Some(Token::Given(given)) = &self.token else {
+            return Err(Error::malformed(
+                "this client has no token, or gets it from a callback; connect with one first",
+            )
+            .into());
+        };
+        *lock(given) = token.to_owned().into();
+        Ok(())
     }
 
     /// Like [`stop`](Core::stop), on the caller's thread.
@@ -178,24 +183,27 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn beside(state: &Path) -> PathBuf {
-    let mut name = state.as_os_str().to_owned();
-    name.push(".token");
-    name.into()
+/// The options that `connect` and `read_notification` share.
+pub(crate) fn options(
+    person: String,
+    state: String,
+    gateway: Option<String>,
+    token: Option<Token>,
+    ca: Option<String>,
+    state_key: Option<Vec<u8>>,
+) -> Connect {
+    let mut options = Connect::new(person, state);
+    options.gateway = gateway.unwrap_or(options.gateway);
+    options.token = token.map(Into::into);
+    options.security.ca = ca.map(Into::into);
+    options.state_key = state_key.map(Zeroizing::new);
+    options.settings.invitations = Invitations::List;
+    options
 }
 
-/// The token goes to a file that only its owner can read, where every call finds the newest one.
-fn write_token(path: PathBuf, token: &str) -> Result<PathBuf, Error> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let written = fs::create_dir_all(folder).and_then(|()| {
-        let mut file = NamedTempFile::new_in(folder)?;
-        file.write_all(token.as_bytes())?;
-        file.persist(&path).map_err(|error| error.error).map(drop)
-    });
-    match written {
-        Ok(()) => Ok(path),
-        Err(error) => {
-            Err(Error::new(ErrorReason::StateUnwritable, format!("cannot write {}: {error}", path.display())))
-        }
-    }
+/// Earlier versions kept the token beside the state.
+fn remove_token_file(state: &Path) {
+    let mut name = state.as_os_str().to_owned();
+    name.push(".token");
+    _ = fs::remove_file(name);
 }

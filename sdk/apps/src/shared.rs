@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use mls_client::app::{
     Attachment, ConnectionState, Conversation, Delivery, ErrorReason, EventKind, Failure, FoundItem,
-    GroupKind, GroupStatus, MemberKey, MessageInfo, QueuedChange, Quote, Reaction, SearchPage,
-    TimelineChange, TimelineChangeKind, TimelineItem, TimelinePage,
+    GroupKind, GroupStatus, MemberKey, MessageInfo, PushKind, PushNotification, PushService, QueuedChange,
+    Quote, Reaction, SearchPage, TimelineChange, TimelineChangeKind, TimelineItem, TimelinePage,
 };
 
 uniffi::custom_type!(Bytes, Vec<u8>, { remote, try_lift: |bytes| Ok(bytes.into()), lower: |bytes| bytes.into() });
@@ -12,3 +12,4 @@ uniffi::custom_type!(Bytes, Vec<u8>, { remote, try_lift: |bytes| Ok(bytes.into()
 include!("../../rust/src/model/connection_state.rs");
 include!("../../rust/src/app/reasons.rs");
 include!("../../rust/src/app/records.rs");
+include!("../../rust/src/app/push_records.rs");

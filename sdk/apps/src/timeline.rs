@@ -130,6 +130,22 @@ impl Group {
     pub async fn mark_read(&self, up_to: Option<String>) -> Result<(), ConcordatError> {
         self.run(async move |group| group.mark_read(up_to.as_deref())).await
     }
+
+    /// Mutes this conversation on all of this person's devices, for some seconds or for good. It then causes no push notification.
+    #[uniffi::method(default(seconds = None))]
+    pub async fn mute(&self, seconds: Option<u64>) -> Result<(), ConcordatError> {
+        self.run(async move |group| group.mute(seconds.map(Duration::from_secs)).await).await
+    }
+
+    /// Ends a muting.
+    pub async fn unmute(&self) -> Result<(), ConcordatError> {
+        self.run(async move |group| group.unmute().await).await
+    }
+
+    /// When the muting ends, in milliseconds since 1970, if this conversation is muted. For good is 8640000000000000.
+    pub async fn muted_until(&self) -> Result<Option<u64>, ConcordatError> {
+        self.run(async move |group| group.muted_until()).await
+    }
 }
 
 pub(crate) fn new_search(text: String, limit: u32, cursor: Option<String>) -> Search {

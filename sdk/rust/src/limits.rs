@@ -333,3 +333,6 @@ pub(crate) const TIME_WAIT: Duration = Duration::from_secs(3);
 pub(crate) const READ_POSITION_WAIT: Duration = Duration::from_secs(5);
 /// Groups in one of the 16 account records with names. The one that was named longest ago is dropped.
 pub(crate) const NAMES_PER_RECORD: usize = 128;
+
+/// The maximum number of groups that a person can mute.
+pub const MAX_MUTED_GROUPS: usize = 1000;

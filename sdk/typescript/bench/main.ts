@@ -9,7 +9,7 @@ import { startSecured } from "../test/programs.js"
 import { REPEATS } from "./device.js"
 import { type Meter, startMeter } from "./meter.js"
 import { NATIVE, PLATFORMS, type Platform, prepare, type Running, startDevice, startProgram } from "./platforms.js"
-import { startUsage } from "./usage.js"
+import { startUsage, watchPeak } from "./usage.js"
 
 const HELP = `npm run bench -- [OPTIONS]: writes a year of messages, and measures three clients that read it. It takes about 15 minutes.
   --tenths 1,10    the sizes of the year
@@ -33,6 +33,8 @@ class Device {
     readonly meter: Meter,
     private readonly launch: () => Promise<Running>,
   ) {}
+
+  readonly processes = (): string[] => this.#running.processes()
 
   async start(): Promise<void> {
     this.#running = await this.launch()
@@ -118,6 +120,26 @@ async function push(device: Device, writer: Running): Promise<void> {
   device.note("a push: calls", used.calls)
 }
 
+/** A second process, while the app is closed. The message follows a commit in the large group. */
+async function notification(device: Device, other: Device | undefined, writer: Running, large: string, pushes: Running): Promise<void> {
+  await device.start()
+  await device.do("connect", "sync", `register ${"00".repeat(32)}`)
+  await device.untilQuiet()
+  await device.stop()
+  if (other) await renewKeys(other, large)
+  for (const backlog of [1, 1000]) {
+    for (let count = 0; count < backlog; count++) await writer.ask("post")
+    const { push } = JSON.parse(await pushes.ask(""))
+    await device.start()
+    const [peak, name] = [watchPeak(device.processes), `a notification, ${backlog} unread`]
+    const used = await device.measure(() => device.do(`preview ${push}`))
+    device.note(`${name}: peak memory (MB)`, peak() / 1e6)
+    device.note(`${name}: CPU (ms)`, used.cpuMs)
+    device.note(`${name}: calls`, used.calls)
+    await device.stop()
+  }
+}
+
 async function use(device: Device, writer: Running, large: string): Promise<void> {
   await device.start()
   await device.do("connect", "sync", "index")
@@ -165,7 +187,11 @@ async function joinAll(device: Device, groups: number): Promise<void> {
 }
 
 async function year(tenths: number, origin: string, isLast: boolean): Promise<void> {
-  const gateway = await startSecured(() => ["--allow-origin", origin])
+  let pushes!: Running
+  const gateway = await startSecured(async (certs) => {
+    pushes = startProgram(process.execPath, join(import.meta.dirname, "../test/push-services.mjs"), certs)
+    return ["--allow-origin", origin, ...JSON.parse(await pushes.ask(""))]
+  })
   const folder = gateway.certs
   const newDevice = async (platform: Platform, name: string = platform) => {
     const meter = await startMeter(gateway)
@@ -186,11 +212,14 @@ async function year(tenths: number, origin: string, isLast: boolean): Promise<vo
       await open(device, "the year", 30 * tenths)
       await use(device, writer, large)
     }
-    await writer.stop()
     if (isLast && Number(values.idle) > 0) await Promise.all(devices.map(idle))
+    const [native, other] = [true, false].map((isNative) => devices.find(({ platform }) => (platform === "native") === isNative))
+    if (native) await notification(native, other, writer, large, pushes)
+    await writer.stop()
     await joinAll(await newDevice("native", "new"), 30 * tenths)
   } finally {
     await gateway.stop()
+    await pushes.stop()
     if (values.keep) console.error(`The states are in ${folder}`)
     else await rm(dirname(folder), { recursive: true })
   }

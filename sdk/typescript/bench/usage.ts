@@ -43,3 +43,15 @@ export function startUsage(processes: () => string[]): () => Usage {
     return { cpuMs, memory: now.memory - before.memory, written: Math.min(now.passed - before.passed, now.dirtied - before.dirtied) }
   }
 }
+
+/** Returns a function that tells the most anonymous memory that the processes have had since now, by a sample every millisecond. */
+export function watchPeak(processes: () => string[]): () => number {
+  let peak = 0
+  const timer = setInterval(() => {
+    peak = Math.max(peak, sum(processes().map((id) => field(`${id}/status`, "RssAnon"))) * 1024)
+  }, 1)
+  return () => {
+    clearInterval(timer)
+    return peak
+  }
+}

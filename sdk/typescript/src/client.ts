@@ -17,7 +17,7 @@ import type { Token } from "./gateway.js"
 import type { Group, MemberSignatureKey, NewGroup, SearchOptions, WaitingChange } from "./group.js"
 import type { ClientOptions } from "./options.js"
 import { clientIdOf, type Device, deviceOf, personOf } from "./people.js"
-import { seal } from "./sealed-store.js"
+import { seal, unseal } from "./sealed-store.js"
 import type { Snapshot } from "./snapshot.js"
 import type { Store } from "./store.js"
 
@@ -36,6 +36,33 @@ interface Backend {
   join(id: string): Promise<Group>
   close(): Promise<void>
   tell: (event: Told) => void
+}
+
+/** What a client needs of `connect` to pause. */
+interface Platform {
+  /** Opens the store again. Without it, the store stays open during a pause. */
+  readonly reopen?: () => Promise<Store>
+  readonly disconnect?: () => void
+}
+
+/** A store that its user cannot close. */
+const borrowed = (store: Store): Store => ({
+  get: (key) => store.get(key),
+  list: (prefix) => store.list(prefix),
+  write: (changes) => store.write(changes),
+  close: async () => {},
+})
+
+/** A state that was deleted during a pause must not become a new device. */
+async function reopened(store: Store, { stateKey }: ClientOptions): Promise<Store> {
+  try {
+    const opened = await unseal(store, stateKey)
+    if (await opened.get("identity")) return await seal(store, stateKey, stateKey !== undefined)
+    throw new ConcordatError("STATE_DAMAGED", "the state was deleted during the pause; close this client, and connect again")
+  } catch (error) {
+    await store.close()
+    throw error
+  }
 }
 
 /** Whether a state is one of the client on ts-mls, or is to become one. */
@@ -65,6 +92,10 @@ function fromBase64Url(text = ""): Uint8Array<ArrayBuffer> {
 export class Client {
   readonly #backend: Backend
   readonly #listeners = new Listeners()
+  #disconnect: (() => void) | undefined
+  /** The store that the app has given, which stays open during a pause. */
+  #kept: Store | undefined
+  #closing: Promise<void> | undefined
 
   private constructor(backend: Backend) {
     this.#backend = backend
@@ -73,20 +104,36 @@ export class Client {
 
   /** Like `connect`, with a store and a transport of your own. */
   static async open(given: Store, transport: Transport, options: ClientOptions, closed = new AbortController()): Promise<Client> {
-    let store = given
+    return Client.openOn({}, given, transport, options, closed)
+  }
+
+  /** @internal */
+  static async openOn({ reopen, disconnect }: Platform, given: Store, transport: Transport, options: ClientOptions, closed: AbortController): Promise<Client> {
+    let [store, isFirst] = [given, true]
+    const nextStore = async () => {
+      if (!reopen) return borrowed(store)
+      if (!isFirst) return reopened(await reopen(), options)
+      isFirst = false
+      return store
+    }
+    let client: Client
     try {
       check(options)
       store = await seal(given, options.stateKey, options.requireEncryptedState)
       if (await isOfFormat1(store, options)) {
         if (options.device !== undefined || options.invitations === "ask") throw needsCore("`device` or `invitations`")
-        return new Client(await (await import("./legacy/client.js")).Client.open(store, transport, options, closed))
+        client = new Client(await (await import("./legacy/client.js")).Client.open(store, transport, options, closed))
+      } else {
+        client = await Client.onCore(options, async (tell) => Host.open(await nextStore(), transport, options, tell))
+        client.#kept = reopen ? undefined : store
+        closed.signal.addEventListener("abort", () => client.close().catch(() => {}))
       }
     } catch (error) {
+      disconnect?.()
       await store.close()
       throw error
     }
-    const client = await Client.onCore(options, (tell) => Host.open(store, transport, options, tell))
-    closed.signal.addEventListener("abort", () => client.close().catch(() => {}))
+    client.#disconnect = disconnect
     return client
   }
 
@@ -344,9 +391,36 @@ export class Client {
     await this.#ask("forgetWakeup()", { type: "forgetWakeup", endpoint })
   }
 
+  /**
+   * Closes the connection and releases the state, after trying for two seconds to send the outbox. Groups, listeners and snapshots stay
+   * valid, and calls fail with `STATE_UNWRITABLE` until `resume`. A `Store` that the app has passed stays open.
+   */
+  async pause(): Promise<void> {
+    await this.#needCore("pause()").pause(this.#disconnect)
+  }
+
+  /** Ends a pause. It does not wait for the gateway. If it fails, the client stays paused. */
+  async resume(): Promise<void> {
+    await this.#needCore("resume()").resume()
+  }
+
+  /** Whether the client is paused. */
+  get isPaused(): boolean {
+    return this.#backend instanceof Groups && this.#backend.isPaused
+  }
+
+  /** Drops the connection and makes a new one at once. Call it when the system reports another network. It does nothing during a pause. */
+  async networkChanged(): Promise<void> {
+    if (this.isPaused) return
+    const asked = this.#ask("networkChanged()", { type: "networkChanged" })
+    this.#disconnect?.()
+    await asked
+  }
+
   /** Stops the client and releases its state. Queued messages and changes are sent after the next `connect`. */
   close(): Promise<void> {
-    return this.#backend.close()
+    this.#closing ??= this.#backend.close().finally(this.#disconnect).finally(() => this.#kept?.close())
+    return this.#closing
   }
 
   /** @internal */

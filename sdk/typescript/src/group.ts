@@ -161,6 +161,12 @@ export interface Group {
   item(id: string): Promise<TimelineItem | undefined>
   /** Marks the messages up to the one with this id as read, or all of them. This person's other devices follow. */
   markRead(upTo?: string): Promise<void>
+  /** Mutes this conversation on all of this person's devices, for a time or for good. It then causes no push notification. */
+  mute(options?: { readonly forMs?: number }): Promise<void>
+  /** Ends a muting. */
+  unmute(): Promise<void>
+  /** When the muting ends, in milliseconds since 1970, if this conversation is muted. For good is 8640000000000000. */
+  mutedUntil(): Promise<number | undefined>
   /** Waits until the outbox is empty. */
   flush(): Promise<void>
 

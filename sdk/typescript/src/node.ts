@@ -1,6 +1,7 @@
 // On Node.js: gRPC, and the state in a file.
 import { setMaxListeners } from "node:events"
-import { createGrpcTransport } from "@connectrpc/connect-node"
+import { resolve } from "node:path"
+import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node"
 import { Client } from "./client.js"
 import { FileStore } from "./file-store.js"
 import { identify } from "./gateway.js"
@@ -32,14 +33,14 @@ export async function connect(options: ConnectOptions): Promise<Client> {
   const { gateway = process.env.CONCORDAT_GATEWAY ?? "http://127.0.0.1:7400", id, token, state } = options
   const pem = ({ ca, cert, key }: ConnectOptions) =>
     Object.fromEntries(Object.entries({ ca, cert, key }).map(([name, value]) => [name, value && Buffer.from(value)]))
-  const transport = createGrpcTransport({
-    baseUrl: gateway,
-    interceptors: [identify(id, token)],
-    nodeOptions: gateway.startsWith("https:") ? pem(options) : {},
-    pingIntervalMs: PING_MS,
-  })
+  const sessionManager = new Http2SessionManager(gateway, { pingIntervalMs: PING_MS }, gateway.startsWith("https:") ? pem(options) : {})
+  const transport = createGrpcTransport({ baseUrl: gateway, interceptors: [identify(id, token)], sessionManager })
   // Every stream and pause of every group listens to it, which Node.js would take for a leak.
   const closed = new AbortController()
   setMaxListeners(Number.POSITIVE_INFINITY, closed.signal)
-  return Client.open(typeof state === "string" ? await FileStore.open(state) : state, transport, options, closed)
+  const disconnect = () => sessionManager.abort()
+  if (typeof state !== "string") return Client.openOn({ disconnect }, state, transport, options, closed)
+  // The working directory may change.
+  const path = resolve(state)
+  return Client.openOn({ disconnect, reopen: () => FileStore.open(path) }, await FileStore.open(state), transport, options, closed)
 }

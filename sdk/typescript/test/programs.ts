@@ -96,7 +96,7 @@ export interface Secured extends Process {
 }
 
 /** A gateway with TLS that wants tokens, in front of a cluster of one node. `flags` gives it more settings. */
-export async function startSecured(flags: (certs: string) => string[] = () => []): Promise<Secured> {
+export async function startSecured(flags: (certs: string) => string[] | Promise<string[]> = () => []): Promise<Secured> {
   const folder = await newFolder()
   const certs = join(folder, "certs")
   await run(program("concordat-certs"), ["init", certs])
@@ -164,7 +164,7 @@ export async function startSecured(flags: (certs: string) => string[] = () => []
       "--token-keys",
       join(certs, "tokens.pem"),
       ...shown("gateway-1"),
-      ...flags(certs),
+      ...(await flags(certs)),
     )
     await eventually(async () => {
       if (!(await fetch(`http://${admin}/readyz`)).ok) throw new Error("the gateway is not ready")

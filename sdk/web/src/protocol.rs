@@ -109,6 +109,8 @@ pub(crate) enum Request {
     },
     JoinDimls,
     SyncAll,
+    NetworkChanged,
+    SendWhatIsLeft,
     WakeupKey,
     RegisterWakeup {
         endpoint: String,
@@ -254,6 +256,11 @@ pub(crate) enum Action {
     MarkRead {
         up_to: Option<String>,
     },
+    Mute {
+        for_ms: Option<u64>,
+    },
+    Unmute,
+    MutedUntil,
 }
 
 #[derive(Deserialize)]

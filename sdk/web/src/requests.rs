@@ -56,6 +56,14 @@ pub(crate) async fn answer(app: &App, kept_messages: usize, request: Request) ->
         Request::JoinDimls => ids(app.join_dimls().await?),
         Request::JoinOwnGroups => ids(app.join_own_groups().await?),
         Request::SyncAll => app.sync().await.map(done)?,
+        Request::NetworkChanged => {
+            app.retry_now();
+            Reply::Done
+        }
+        Request::SendWhatIsLeft => {
+            app.send_what_is_left().await;
+            Reply::Done
+        }
         Request::WakeupKey => Reply::Bytes(app.client().vapid_public_key().await?),
         Request::RegisterWakeup { endpoint, public_key, auth_secret } => app
             .client()
@@ -149,6 +157,9 @@ async fn in_group(group: &Group, kept_messages: usize, action: Action) -> Result
         Action::Retry { id } => group.retry(&id).await.map(done)?,
         Action::Discard { id } => group.discard(&id).map(done)?,
         Action::Item { id } => Reply::Item(group.item(&id)?),
+        Action::Mute { for_ms } => group.mute(for_ms.map(Duration::from_millis)).await.map(done)?,
+        Action::Unmute => group.unmute().await.map(done)?,
+        Action::MutedUntil => group.muted_until()?.map_or(Reply::Done, Reply::Number),
         Action::MarkRead { up_to } => group.mark_read(up_to.as_deref()).map(done)?,
     })
 }

@@ -7,14 +7,16 @@ use std::{
     time::Duration,
 };
 
+use service_kit::net::tcp_network;
 use zeroize::Zeroizing;
 
-use super::{App, Error, ErrorReason, Events, Settings, account::secret};
+use super::{App, Error, ErrorReason, Events, Settings, TokenSource, account::secret};
 use crate::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Security, Store,
     dimls::remote::Remote,
     runtime::{block, timeout},
     text::name,
+    transport::line::Line,
 };
 
 /// The gateway of `mls-gateway dev`.
@@ -40,6 +42,8 @@ pub struct Connect {
     pub gateway: String,
     /// The CAs to trust, and the token or certificate.
     pub security: Security,
+    /// Gives the client its token, in place of the file in `security`.
+    pub token: Option<TokenSource>,
     /// How the app behaves.
     pub settings: Settings,
 }
@@ -55,8 +59,14 @@ impl Connect {
             require_encrypted_state: false,
             gateway: env::var("CONCORDAT_GATEWAY").unwrap_or_else(|_| DEV_GATEWAY.into()),
             security: Security::default(),
+            token: None,
             settings: Settings::default(),
         }
+    }
+
+    /// One connection for all kinds of group, so that an idle client has one timer.
+    pub(super) fn line(&self, id: &ClientId) -> Result<Line, Error> {
+        Ok(Line::to(tcp_network(), &self.gateway, id, &self.security)?.with_token(self.token.clone())?)
     }
 
     /// Opens the state, and checks that it is this device's. Returns whether it is new.
@@ -119,16 +129,16 @@ impl App {
         (store, is_new): (Store, bool),
         options: Connect,
     ) -> Result<(App, Events), Error> {
-        let Connect { gateway, security, settings, .. } = options;
         let id = Identity::load(&store)?.ok_or(crate::Error::NoIdentity)?.client_id().clone();
-        let transport = Arc::new(GrpcTransport::secured(&gateway, &id, &security)?);
+        let line = options.line(&id)?;
+        let transport = Arc::new(GrpcTransport::on(line.clone()));
         let client = Client::new(store, transport, Options::default(), Randomness::from_os())?;
         if is_new {
             client.publish_key_packages().await?;
         }
-        let app = App::new(client, Remote::new(&gateway, &id, &security)?, settings)?;
+        let app = App::new(client, Remote::on(line), options.settings)?;
         let events = app.events();
-        app.resume()?;
+        app.begin()?;
         if !is_new
             && let Ok(Err(error)) =
                 timeout(FIRST_CONTACT, app.client().key_packages().until_published()).await

@@ -166,6 +166,7 @@ impl From<DimlsError> for Error {
         let reason = match &error {
             DimlsError::Removed | DimlsError::NotMember | DimlsError::Unknown => ErrorReason::NotAMember,
             DimlsError::Mls { .. } if error.is_other_device() => ErrorReason::NotAMember,
+            DimlsError::Records(error) if error.is_unwritable() => ErrorReason::StateUnwritable,
             DimlsError::Records(_) | DimlsError::Damaged(_) => ErrorReason::StateDamaged,
             DimlsError::TooLong { .. } => ErrorReason::TooLarge,
             DimlsError::Setup(_) | DimlsError::Policy(_) => ErrorReason::Malformed,

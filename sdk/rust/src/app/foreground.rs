@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use group_log::Policy;
 use tonic::Code;
 
-use super::{App, Error, Group, GroupKind, group::FIXED_MEMBERS};
-use crate::{AnyGroupId, text::name};
+use super::{App, ConnectionState, Error, Group, GroupKind, group::FIXED_MEMBERS, lock};
+use crate::{AnyGroupId, runtime::timeout, store::outbox, text::name};
+
+/// How long a pause waits for unsent messages. iOS gives an app five seconds.
+const SEND_WAIT: Duration = Duration::from_secs(2);
 
 impl App {
     /// Tops up this client's KeyPackages, so that others can invite it. Returns how many are published, or `None`
@@ -41,6 +45,26 @@ impl App {
             return Err(error.into());
         }
         Ok(group.touch())
+    }
+
+    /// The first step of a pause. Whatever fails here is sent after it.
+    #[doc(hidden)]
+    pub async fn send_what_is_left(&self) {
+        if matches!(self.connection(), ConnectionState::Offline | ConnectionState::SignedOut)
+            || lock(&self.0.running).is_none()
+        {
+            return;
+        }
+        let waiting =
+            self.client().with_store(|store| outbox::waiting_groups(store.db())).unwrap_or_default();
+        let (groups, account) =
+            (Vec::from_iter(waiting.into_iter().map(|id| self.handle(id))), self.client().account());
+        let sent = futures::future::join3(
+            join_all(groups.iter().map(Group::flush)),
+            account.share_now(),
+            self.flush_changes(),
+        );
+        _ = timeout(SEND_WAIT, Box::pin(sent)).await;
     }
 
     /// Makes the stored changes of the account, such as blocks and accepted invitations.

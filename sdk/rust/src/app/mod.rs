@@ -35,10 +35,15 @@ mod foreground;
 mod group;
 #[cfg(not(target_family = "wasm"))]
 mod http_store;
+#[cfg(not(target_family = "wasm"))]
+mod lifecycle;
 mod mapping;
 mod messages;
+mod muting;
 mod outcomes;
 mod posts;
+#[cfg(unix)]
+mod push;
 #[cfg(test)]
 mod references;
 mod search;
@@ -72,6 +77,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 #[doc(hidden)]
 pub use self::diff::{ItemDiff, TimelineDiff};
+#[cfg(unix)]
+pub use self::push::{PushKind, PushNotification, PushService, read_notification};
 pub use self::{
     attachments::{EncryptedFile, decrypt_attachment, encrypt_attachment, store_address},
     error::Error,
@@ -89,6 +96,9 @@ pub use self::{
     connect::{Connect, DEV_GATEWAY},
     http_store::AttachmentStore,
 };
+pub use crate::model::muting::MUTED_FOREVER;
+#[cfg(not(target_family = "wasm"))]
+pub use crate::transport::TokenSource;
 use crate::{
     AnyGroupId, Client, GroupSetup, Running,
     client::{Retries, Scope},
@@ -152,6 +162,9 @@ struct Inner {
     dgroups: Dgroups,
     settings: Settings,
     running: Mutex<Option<Running>>,
+    /// Whether a pause has stopped the background work. Locked while the app pauses, resumes or reconnects.
+    #[cfg(not(target_family = "wasm"))]
+    was_running: tokio::sync::Mutex<bool>,
     stopped: CancellationToken,
     _stop: DropGuard,
 }
@@ -166,6 +179,8 @@ impl App {
             client,
             settings,
             running: Mutex::default(),
+            #[cfg(not(target_family = "wasm"))]
+            was_running: Default::default(),
             _stop: stopped.clone().drop_guard(),
             stopped,
         })))
@@ -179,10 +194,10 @@ impl App {
         }
         // A full disk must not keep the app from starting.
         _ = self.client().timelines().expire().await;
-        self.resume()
+        self.begin()
     }
 
-    fn resume(&self) -> Result<(), Error> {
+    fn begin(&self) -> Result<(), Error> {
         let client = self.client();
         if self.0.settings.invitations == Invitations::Accept {
             client
@@ -213,6 +228,12 @@ impl App {
         }
         self.dgroups().stop().await;
         self.client().with_store(crate::Store::checkpoint_or_warn);
+    }
+
+    /// Ends every wait for a retry, for a host that has replaced its connection.
+    #[doc(hidden)]
+    pub fn retry_now(&self) {
+        self.client().retry_now();
     }
 
     /// This device's client id, such as `ann;device=phone`.

@@ -106,8 +106,8 @@ pub enum ErrorReason {
     /// The state cannot be opened or read.
     /// Check the path and the disk. Restore the state, or sign in as a new device.
     StateDamaged,
-    /// The state cannot be written.
-    /// Free some disk space. The client continues by itself.
+    /// The state cannot be written: the disk is full, or the client is paused.
+    /// Free some disk space, and the client continues by itself. Resume a paused one.
     StateUnwritable,
     /// The state is encrypted, and no key was given.
     /// Pass the state key.

@@ -9,7 +9,7 @@ use crate::{
     AnyGroupId,
     limits::{MAX_NOTIFICATIONS, MAX_PAGE_ITEMS, MAX_QUERY_BYTES},
     model::timeline::{Message, words},
-    store::{StoreError, conversations, rows, search, unread},
+    store::{StoreError, conversations, mutes, rows, search, unread},
 };
 
 /// Batches that a search adds to the index by itself. More are left to the background.
@@ -91,7 +91,7 @@ impl App {
             (cursor.as_deref().map_or(Ok(i64::MAX), str::parse).map_err(wrong)?, self.client());
         client.timelines().erase_expired_if_sure()?;
         for _ in 0..BATCHES_PER_SEARCH {
-            if client.timelines().index_some()? {
+            if client.is_paused() || client.timelines().index_some()? {
                 break;
             }
         }
@@ -126,14 +126,22 @@ impl App {
     }
 
     /// The unread messages that no earlier call has returned, oldest first, and at most the newest [`MAX_NOTIFICATIONS`]. Call it after
-    /// [`sync`](App::sync) to notify the user: each has its current text, and none is deleted, has expired, or was read on another device.
+    /// [`sync`](App::sync) to notify the user: each has its current text, and none is deleted, has expired, was read on another device, or
+    /// is in a muted conversation.
     pub fn take_notifications(&self) -> Result<Vec<FoundItem>, Error> {
         self.client().timelines().erase_expired_if_sure()?;
         let mut found = self.client().write_timeline(|db| {
             let (mut timelines, mut unread) = (Timelines::new(self, db), Vec::new());
+            let now_ms = self.client().timelines().service_now_ms();
+            let muted = mutes::current(db, now_ms)?;
             for group in unread::unnotified_groups(db)? {
                 if self.invited_after(db, &group)?.is_none() {
-                    unread.extend(unread::take_unnotified(db, &group, MAX_NOTIFICATIONS)?);
+                    let is_muted = mutes::subject(db, &group)?.muted_until(&muted, now_ms).is_some();
+                    unread.extend(unread::take_unnotified(
+                        db,
+                        &group,
+                        if is_muted { 0 } else { MAX_NOTIFICATIONS },
+                    )?);
                 }
             }
             unread.sort_by_key(|message| std::cmp::Reverse((message.time_ms, message.order)));
@@ -142,6 +150,26 @@ impl App {
         })?;
         found.reverse();
         Ok(found)
+    }
+
+    /// The unread message of a group that has arrived last.
+    #[cfg(unix)]
+    pub(super) fn newest_unread(
+        &self,
+        group: &AnyGroupId,
+    ) -> Result<Option<super::TimelineItem>, StoreError> {
+        /// The last ones may have expired.
+        const CANDIDATES: u32 = 8;
+        self.client().with_store(|store| {
+            let (db, mut timelines) = (store.db(), Timelines::new(self, store.db()));
+            let last = if self.invited_after(db, group)?.is_none() {
+                unread::last(db, group, CANDIDATES)?
+            } else {
+                Vec::new()
+            };
+            let found = last.iter().find_map(|message| timelines.find(message, false).transpose());
+            Ok(found.transpose()?.map(|found| found.item))
+        })
     }
 }
 

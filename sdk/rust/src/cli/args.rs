@@ -396,6 +396,19 @@ pub(super) enum Command {
         /// Device name, such as `phone`, or device id as listed by `devices`.
         device: String,
     },
+    /// Mute a conversation on all your devices, so that it causes no push notification.
+    Mute {
+        /// End the muting after this many seconds. By default it lasts until `unmute`.
+        #[arg(long = "for", value_name = "SECONDS")]
+        seconds: Option<u64>,
+        #[command(flatten)]
+        group: GroupArg,
+    },
+    /// End the muting of a conversation.
+    Unmute {
+        #[command(flatten)]
+        group: GroupArg,
+    },
     /// Block people from inviting you. They are not notified, and groups that you share are not affected.
     /// Without names, list blocked people.
     Block {
@@ -445,6 +458,12 @@ impl Command {
     /// Whether the command runs until it is interrupted.
     pub(super) fn watches(&self) -> bool {
         matches!(self, Command::Watch { .. } | Command::Dgroup { command: DgroupCommand::Watch { .. }, .. })
+    }
+
+    /// Whether the command can do with a state that is open for reading.
+    pub(super) fn only_reads(&self) -> bool {
+        use super::timeline::TimelineCommand::{Conversations, Search, Timeline};
+        matches!(self, Command::History { .. } | Command::Timeline(Timeline(_) | Search(_) | Conversations))
     }
 
     /// Whether the command sends lines from standard input.

@@ -145,6 +145,8 @@ pub(super) enum Handed {
     /// Nobody is there to take it, or whoever was has ended before it began.
     NotTaken,
     Done,
+    /// The other process does not answer, and the command only reads.
+    Unanswered,
 }
 
 /// Hands a command to the process that works on the state file, and shows what that says.
@@ -192,6 +194,9 @@ pub(super) async fn hand_over(
                 }
             },
             () = &mut silence, if !taken && !has_warned => {
+                if command.only_reads() {
+                    return Ok(Handed::Unanswered);
+                }
                 has_warned = true;
                 Screen::Own.note(
                     "Waiting for the process that uses the state file: it does not answer. If it is suspended (Ctrl-Z), continue it with `bg` or end it.",

@@ -66,11 +66,20 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
             Err(Error::Store(StoreError::InUse { .. })) if Instant::now() < deadline => {
                 let handed = handover::hand_over(&state, &mut args.command, typed.as_ref());
                 let begun = Instant::now();
-                if let Handed::Done = handed.await? {
-                    return Ok(());
+                match handed.await? {
+                    Handed::Done => return Ok(()),
+                    Handed::NotTaken => deadline += begun.elapsed(),
+                    Handed::Unanswered => deadline = begun,
                 }
-                deadline += begun.elapsed();
                 sleep(PAUSE).await;
+            }
+            Err(Error::Store(StoreError::InUse { .. })) if args.command.only_reads() => {
+                let session = Session::over(&args, &state, Store::open_read_only(&state, key.as_deref())?)?;
+                session.screen.note(
+                    "Another process has the state file and does not answer. This is what it has stored.",
+                );
+                session.app.pause().await?;
+                return perform(&args.command, &session).await;
             }
             Err(Error::NoIdentity) if !state.exists() => {
                 return Err(Error::NoIdentity)
@@ -178,6 +187,8 @@ async fn dispatch(command: &Command, session: &Session) -> anyhow::Result<()> {
             roles::roles(session, *preset, members_may, group).await
         }
         Command::Role { person, role, group } => roles::role(session, person, *role, group).await,
+        Command::Mute { seconds, group } => people::mute(session, group, *seconds).await,
+        Command::Unmute { group } => people::mute(session, group, Some(0)).await,
         Command::Devices => people::devices(session).await,
         Command::Revoke { device } => people::revoke(session, device).await,
         Command::Block { people } => people::block(session, people, true).await,

@@ -170,6 +170,24 @@ pub(super) async fn block(session: &Session, names: &[String], is_blocked: bool)
     Ok(())
 }
 
+/// Mutes for a time, for good, or with zero not at all.
+pub(super) async fn mute(session: &Session, group: &GroupArg, seconds: Option<u64>) -> anyhow::Result<()> {
+    let group = session.group(group).await?;
+    if seconds == Some(0) {
+        group.unmute().await?
+    } else {
+        group.mute(seconds.map(Duration::from_secs)).await?
+    }
+    let shared = session.app.exchange_read_positions().await;
+    shared.context("the change is stored, but not shared yet; run the command again, or `watch`")?;
+    session.screen.say(if seconds == Some(0) {
+        "The conversation is not muted."
+    } else {
+        "The conversation is muted."
+    });
+    Ok(())
+}
+
 /// Receives new invitations, and lists all that have no answer yet.
 pub(super) async fn invitations(session: &Session, wait: u64) -> anyhow::Result<()> {
     let (app, screen) = (&session.app, &session.screen);

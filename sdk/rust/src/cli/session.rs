@@ -74,8 +74,9 @@ impl Session {
         check(&security, identity.client_id())?;
         let transport = Arc::new(GrpcTransport::secured(&args.gateway, identity.client_id(), &security)?);
         let options = Options { patience: RETRY_TIMEOUT, ..Options::default() };
+        let is_read_only = store.is_read_only();
         let client = Client::new(store, transport.clone(), options, Randomness::from_os())?;
-        if let Some(key) = args.account_key()? {
+        if let Some(key) = args.account_key()?.filter(|_| !is_read_only) {
             client.set_account_key(&key)?;
         }
         let mut settings = Settings::default();
@@ -128,6 +129,9 @@ impl Session {
 
     /// Like [`sync`](Session::sync), for a command that also works offline.
     pub(super) async fn refresh(&self, group: &Group) {
+        if self.app.is_paused() {
+            return;
+        }
         if let Err(error) = self.sync(group).await {
             self.screen.note(format_args!("The group may be out of date: {}", advised(error)));
         }
@@ -385,7 +389,7 @@ pub(super) fn advised(error: anyhow::Error) -> anyhow::Error {
             "this gateway does not know the group: it was set up anew, or is another one ({error:#}). Start a group with `create`, and `forget` the old one"
         ),
         Some(ErrorReason::ForeignState) => anyhow!(
-            "the state that the gateway offers is not signed by any member that this client knows, so it may be forged. If the operator has restored a backup, run `rejoin --trust-gateway`. If all members have changed, run `forget --anyway` on the group and ask for an invitation"
+            "the state that the gateway offers is not signed by any member that this client knows, so it may be forged (FOREIGN_STATE). If the operator has restored a backup, run `rejoin --trust-gateway`. If all members have changed, run `forget --anyway` on the group and ask for an invitation"
         ),
         Some(ErrorReason::Unavailable) => anyhow!("{error:#}. The address is set with --gateway"),
         _ => error,

@@ -498,6 +498,9 @@ async fn refreshed(session: &Session, group: &GroupArg) -> anyhow::Result<Group>
 
 /// Reads all groups to their end if the gateway is reachable.
 async fn refresh_all(session: &Session) {
+    if session.app.is_paused() {
+        return;
+    }
     let refresh = async {
         session.reach().await?;
         session.app.sync().await?;

@@ -25,7 +25,7 @@ use crate::{
         },
     },
     model::AnyGroupId,
-    runtime::{Task, sleep},
+    runtime::Task,
     store::{OutboxItem, dimls_outbox},
 };
 
@@ -151,7 +151,10 @@ async fn run(
                 }
             }
         };
-        sleep(pause).await;
+        if client.is_paused() || client.sleep_before_retry(pause).await {
+            client.until_resumed().await;
+            follower.start_over();
+        }
         problem.send_if_modified(|problem| problem.take().is_some());
     }
 }
@@ -172,6 +175,22 @@ impl Sessions {
 }
 
 impl Client {
+    /// Runs `work`, which replaces the store, while no session is in use. Afterwards the sessions are those of the new store.
+    #[cfg(not(target_family = "wasm"))]
+    pub(super) fn reloading_sessions<T>(&self, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        let mut all = lock(&self.inner.dimls.all);
+        let guards = Vec::from_iter(all.values().flatten().map(|open| open.session.lock_for_reload()));
+        let done = work()?;
+        drop(guards);
+        let stored =
+            self.dgroups().map_err(|error| crate::model::StoreError::damaged("the DiMLS groups", error))?;
+        for (forgotten, _) in all.extract_if(.., |id, _| !stored.contains(id)) {
+            self.inner.supervisor.take_dimls(Some(&forgotten));
+        }
+        stored.into_iter().for_each(|id| _ = all.entry(id).or_default());
+        Ok(done)
+    }
+
     /// Returns this client's identity, for use in a separate DiMLS session.
     pub fn identity(&self) -> Result<Identity, Error> {
         self.with_store(|store| Identity::load(store))?.ok_or(Error::NoIdentity)

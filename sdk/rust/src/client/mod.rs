@@ -15,6 +15,9 @@ mod group_ids;
 mod inbox;
 mod key_packages;
 mod listen;
+mod pause;
+#[cfg(unix)]
+mod preview;
 mod retry;
 mod supervisor;
 mod timeline;
@@ -117,6 +120,8 @@ struct Inner {
     timelines: timeline::TimelinesState,
     publisher: updates::Publisher,
     supervisor: supervisor::Supervisor,
+    /// Also sent unchanged, to end the waits for retries.
+    is_paused: watch::Sender<bool>,
 }
 
 impl Client {
@@ -167,6 +172,7 @@ impl Client {
             timelines,
             publisher: updates::Publisher::new(),
             supervisor: Default::default(),
+            is_paused: Default::default(),
         };
         Ok(Client { inner: Arc::new(inner) })
     }

@@ -10,7 +10,7 @@ use crate::{
     error::Error,
     limits::{LOSS_PAUSE_MAX, STEPS_PER_ATTEMPT},
     model::CallError,
-    runtime::{Instant, sleep, yield_now},
+    runtime::{Instant, yield_now},
     transport::Call,
 };
 
@@ -109,7 +109,7 @@ impl<'a> Budget<'a> {
     /// Returns the end of a wait of this length, within the patience. Returns `error` if the patience is
     /// over, or at a disconnected site, where it could take weeks.
     pub(super) fn wait_until(&mut self, wait: Duration, error: CallError) -> Result<Instant, Error> {
-        if Instant::now() >= self.deadline || error.is_cut_off() {
+        if Instant::now() >= self.deadline || error.is_cut_off() || self.context.client.is_paused() {
             return Err(error.into());
         }
         Tally::count(&self.context.tally().retried);
@@ -166,7 +166,11 @@ impl Context<'_> {
             Some(hint) => backoff.next_delay_at_least(hint.min(self.options().longest_pause), self.rng()),
             None => backoff.next_delay(self.rng()),
         };
-        if pause.is_zero() { yield_now().await } else { sleep(pause).await }
+        if pause.is_zero() {
+            yield_now().await;
+        } else if self.client.sleep_before_retry(pause).await {
+            backoff.reset();
+        }
     }
 
     /// Repeats an idempotent call until it has a response, for as long as the retry policy allows.
@@ -189,6 +193,7 @@ impl Context<'_> {
                     if error.is_temporary()
                         && !error.is_cut_off()
                         && !gives_up(&error)
+                        && !self.client.is_paused()
                         && Instant::now() < deadline =>
                 {
                     Tally::count(&self.tally().retried);

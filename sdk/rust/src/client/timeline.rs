@@ -165,7 +165,7 @@ impl Timelines<'_> {
 
     fn erase_expired(&self) -> Result<(), Error> {
         let now = self.service_now_ms();
-        if self.state.next_expiry.borrow().is_none_or(|next| next > now) {
+        if self.state.next_expiry.borrow().is_none_or(|next| next > now) || self.client.is_paused() {
             return Ok(());
         }
         for (group, item) in self.with_store(|store| timeline::expired_in_outbox(store.db(), now))? {

@@ -12,7 +12,7 @@ pub enum ConnectionState {
     Online,
     /// The gateway is reachable, but its cluster is not. DeMLS and DiMLS groups continue, and MLS groups wait.
     CutOff,
-    /// The gateway is not reachable. Messages and changes are queued.
+    /// The gateway is not reachable, and messages and changes are queued. A paused client is offline too.
     Offline,
     /// The gateway rejects the token, or this device was revoked or has signed out.
     SignedOut,

@@ -10,6 +10,7 @@ pub mod event;
 pub(crate) mod hexed;
 mod intent;
 mod message_id;
+pub(crate) mod muting;
 pub(crate) mod name;
 mod outcome;
 mod place;

@@ -56,7 +56,7 @@ pub enum StoreError {
     #[error("the state file already has an identity; use it, or choose another file with --state")]
     IdentityExists,
     /// SQLite failed.
-    #[error("the state file cannot be read or written: {0}; check the disk and its free space")]
+    #[error("the state file cannot be read or written: {}", sqlite_cause(.0))]
     Sqlite(rusqlite::Error),
 }
 
@@ -84,6 +84,15 @@ impl KeyError {
 
     fn within(error: &std::io::Error) -> Option<KeyError> {
         error.get_ref()?.downcast_ref().copied()
+    }
+}
+
+fn sqlite_cause(error: &rusqlite::Error) -> String {
+    match error.sqlite_error_code() {
+        Some(ErrorCode::AuthorizationForStatementDenied) => {
+            "the client is paused, or may only read; resume it first".into()
+        }
+        _ => format!("{error}; check the disk and its free space"),
     }
 }
 

@@ -85,6 +85,7 @@ pub(crate) fn forgotten_at(db: &Connection, group: &GroupId) -> Result<Option<u6
 pub(crate) fn forget_all(db: &Connection) -> Result<(), StoreError> {
     Ok(db.execute_batch(
         "DELETE FROM blocked; DELETE FROM forgotten_groups; DELETE FROM known_keys; DELETE FROM messages; DELETE FROM conversations;
+         DELETE FROM mute_changes; UPDATE mutes SET list = x'';
          UPDATE identity SET account_version = NULL, erasures = erasures + 1;",
     )?)
 }

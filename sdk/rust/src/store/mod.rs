@@ -31,16 +31,21 @@ pub(crate) mod late;
 #[cfg(unix)]
 mod lock;
 pub(crate) mod messages;
+pub(crate) mod mutes;
 pub(crate) mod namespace;
 pub(crate) mod notices;
 pub(crate) mod outbox;
 pub(crate) mod outlines;
 pub(crate) mod pages;
 mod records;
+#[cfg(not(target_family = "wasm"))]
+mod release;
 pub(crate) mod rows;
 mod schema;
 pub(crate) mod search;
 mod shared;
+#[cfg(unix)]
+mod snapshot;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod timeline;
@@ -50,6 +55,8 @@ mod uint;
 pub(crate) mod unread;
 mod version_12;
 mod version_9;
+#[cfg(unix)]
+mod vfs;
 mod wal;
 
 use std::{
@@ -95,6 +102,11 @@ pub struct Store {
     wal: Option<wal::Wal>,
     /// A [`SharedStore`] schedules the checkpoints.
     is_shared: bool,
+    /// Of a file, unless it was opened as a snapshot.
+    #[cfg(not(target_family = "wasm"))]
+    origin: Option<release::Origin>,
+    #[cfg(unix)]
+    snapshot: Option<std::sync::Arc<snapshot::Snapshot>>,
     /// Of a plain state. The last field, so that it is released after the database is closed.
     _lock: Option<LockFile>,
 }
@@ -121,6 +133,8 @@ impl Store {
         let (lock, db) = connect(path, wait)?;
         let mut store = Store::of_plain(db, path)?;
         store._lock = lock;
+        #[cfg(not(target_family = "wasm"))]
+        let store = store.opened_from(path, None);
         Ok(store)
     }
 
@@ -145,7 +159,16 @@ impl Store {
     }
 
     fn without_wal(db: Connection) -> Store {
-        Store { db, wal: None, is_shared: false, _lock: None }
+        Store {
+            db,
+            wal: None,
+            is_shared: false,
+            #[cfg(not(target_family = "wasm"))]
+            origin: None,
+            #[cfg(unix)]
+            snapshot: None,
+            _lock: None,
+        }
     }
 
     /// Runs `work` in one synced transaction: all of it is stored, or nothing if it fails.

@@ -336,3 +336,9 @@ pub(crate) fn discard(db: &Connection, group: &AnyGroupId, id: u64) -> Result<bo
     }
     Ok(deleted)
 }
+
+/// The groups that have something to send.
+pub(crate) fn waiting_groups(db: &Connection) -> Result<Vec<AnyGroupId>, StoreError> {
+    let mut query = db.prepare_cached("SELECT DISTINCT group_id FROM outbox WHERE failure IS NULL")?;
+    Ok(query.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?)
+}

@@ -8,7 +8,7 @@ use crate::model::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 13] = [
+const VERSIONS: [&str; 14] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -371,6 +371,13 @@ const VERSIONS: [&str; 13] = [
     ALTER TABLE state_values RENAME TO key_values;
     -- Erasing a message rewrites one leaf of the index for each of its words.
     INSERT INTO search (search, rank) VALUES ('pgsz', 980);
+    ",
+    "
+    -- See store::mutes.
+    CREATE TABLE mutes (list BLOB NOT NULL);
+    INSERT INTO mutes VALUES (x'');
+    CREATE TABLE mute_changes (group_id BLOB PRIMARY KEY, until_ms INTEGER NOT NULL);
+    UPDATE identity SET positions_version = NULL;
     ",
 ];
 

@@ -58,6 +58,14 @@ pub(crate) fn first(db: &Connection, group: &AnyGroupId) -> Result<Option<Messag
     Ok(rows::select(db, which, [group.key()])?.pop())
 }
 
+/// The `limit` unread messages that have arrived last, the newest first.
+#[cfg(unix)]
+pub(crate) fn last(db: &Connection, group: &AnyGroupId, limit: u32) -> Result<Vec<Message>, StoreError> {
+    let which = "WHERE group_id = ?1 AND seq IN (SELECT seq FROM messages INDEXED BY unread_messages
+                     WHERE group_id = ?1 AND is_unread ORDER BY seq DESC LIMIT ?2) ORDER BY seq DESC";
+    rows::select(db, which, params![group.key(), limit])
+}
+
 /// The groups for which [`take_unnotified`] has messages.
 pub(crate) fn unnotified_groups(db: &Connection) -> Result<Vec<AnyGroupId>, StoreError> {
     let mut query = db.prepare_cached(

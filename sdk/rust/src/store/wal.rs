@@ -60,7 +60,8 @@ impl Store {
             is_started: false,
             skips_syncs: false,
         };
-        let mut store = Store { db, wal: Some(wal), is_shared: false, _lock: None };
+        let mut store = Store::without_wal(db);
+        store.wal = Some(wal);
         store.checkpoint_or_warn();
         Ok(store)
     }

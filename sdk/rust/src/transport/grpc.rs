@@ -90,7 +90,7 @@ impl GrpcTransport {
         Self::on(Line::through(host))
     }
 
-    fn on(line: Line) -> Self {
+    pub(crate) fn on(line: Line) -> Self {
         let gateway = GatewayClient::new(line.channel.clone())
             .max_decoding_message_size(MAX_ANSWER_BYTES)
             .max_encoding_message_size(MAX_ANSWER_BYTES);
@@ -132,6 +132,11 @@ macro_rules! call {
 }
 
 impl Transport for GrpcTransport {
+    #[cfg(not(target_family = "wasm"))]
+    fn disconnect(&self, may_reconnect: bool) -> futures::future::BoxFuture<'_, ()> {
+        self.line.disconnect(may_reconnect)
+    }
+
     fn get_time(&self, request: GetTimeRequest) -> Call<'_, GetTimeResponse> {
         call!(self, get_time, request)
     }
@@ -172,6 +177,11 @@ impl Transport for GrpcTransport {
     }
 
     fn listen(&self, request: ListenRequest) -> Call<'_, CallStream<ListenResponse>> {
+        #[cfg(not(target_family = "wasm"))]
+        let request = ListenRequest {
+            preview: request.preview.or(self.line.channel.is_preview.then(Default::default)),
+            ..request
+        };
         let (mut gateway, request) = (self.gateway.clone(), self.line.request(request));
         async move {
             let stream = gateway.listen(request?).await?.into_inner();

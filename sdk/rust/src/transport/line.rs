@@ -10,8 +10,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use group_log::ClientId;
-pub(crate) use service_kit::channel::Channel;
 use service_kit::{
     clock::SystemClock,
     keepalive,
@@ -24,6 +24,8 @@ use tonic::{
     transport::Endpoint,
 };
 
+pub(crate) use super::channel::Channel;
+use super::{TokenSource, switch::Switch};
 use crate::{
     error::Error,
     limits::{CALL_TIMEOUT, CONNECT_TIMEOUT},
@@ -76,11 +78,37 @@ impl Line {
         // The connector encrypts, so to tonic it is a plain connection.
         let plain = whole.replacen("https://", "http://", 1);
         let endpoint = Endpoint::from_shared(plain).map_err(|e| invalid(e.to_string()))?;
-        let network = if secure { security.over(network)? } else { network };
-        let channel =
-            Channel::lazy(&endpoint.connect_timeout(CONNECT_TIMEOUT), keepalive::for_client(network));
+        let switch = Arc::new(Switch::new(network));
+        let network = if secure { security.over(switch.clone())? } else { switch.clone() };
+        let inner = service_kit::channel::Channel::lazy(
+            &endpoint.connect_timeout(CONNECT_TIMEOUT),
+            keepalive::for_client(network),
+        );
+        let channel = Channel { inner, switch, token: None, is_preview: false };
         let proof = if secure { Proof::Shown(security.clone()) } else { Proof::Claimed(client.to_bytes()) };
         Ok(Line { channel, proof, device: Arc::default() })
+    }
+
+    pub(crate) fn with_token(mut self, token: Option<TokenSource>) -> Result<Self, Error> {
+        if token.is_some() && matches!(self.proof, Proof::Claimed(_)) {
+            return Err(Error::Invalid(
+                "a token is only sent over TLS; expected a gateway at https://host:port".into(),
+            ));
+        }
+        self.channel.token = token;
+        Ok(self)
+    }
+
+    /// For a client whose state is not stored. It can only read, and the gateway does not take it for the device.
+    #[cfg(unix)]
+    pub(crate) fn for_preview(mut self) -> Self {
+        self.channel.is_preview = true;
+        self
+    }
+
+    /// See [`Transport::disconnect`](super::Transport::disconnect).
+    pub(crate) fn disconnect(&self, may_reconnect: bool) -> BoxFuture<'static, ()> {
+        self.channel.switch.cut(may_reconnect)
     }
 
     /// From now on, also for clones.

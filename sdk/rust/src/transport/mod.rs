@@ -1,8 +1,12 @@
 //! The transport between a client and a gateway.
 
+#[cfg(not(target_family = "wasm"))]
+mod channel;
 mod grpc;
 #[cfg_attr(target_family = "wasm", path = "hosted_line.rs")]
 pub(crate) mod line;
+#[cfg(not(target_family = "wasm"))]
+mod switch;
 
 use bytes::Bytes;
 pub use concordat_proto::gateway::v1::Mode;
@@ -36,6 +40,8 @@ use futures::{
 };
 use tonic::Status;
 
+#[cfg(not(target_family = "wasm"))]
+pub use self::channel::TokenSource;
 pub use self::grpc::GrpcTransport;
 #[cfg(target_family = "wasm")]
 pub use self::line::Host;
@@ -55,6 +61,11 @@ pub type CallStream<T> = BoxStream<'static, Result<T, CallError>>;
 ///
 /// A transport never retries a call, because only the client knows which calls are safe to retry.
 pub trait Transport: Send + Sync + 'static {
+    /// Closes the connection, which fails the calls on it. Unless it `may_reconnect`, all calls fail until this is called again. A transport
+    /// that wraps another should forward this method, or a paused client keeps an idle connection.
+    fn disconnect(&self, _may_reconnect: bool) -> BoxFuture<'_, ()> {
+        ready(()).boxed()
+    }
     /// Returns an id that places a new group in a region. If this is not supported, the client draws its ids
     /// alone, and cannot name a region.
     fn new_group_id(&self, _: NewGroupIdRequest) -> Call<'_, NewGroupIdResponse> {

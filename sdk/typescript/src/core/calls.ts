@@ -80,6 +80,14 @@ export class Calls {
     running?.wake?.()
   }
 
+  /** Ends all calls as a lost connection does. */
+  failAll(error: ConcordatError): void {
+    for (const call of this.#running.keys()) {
+      this.cancel(call)
+      this.fail(call, error)
+    }
+  }
+
   cancelAll(): void {
     for (const call of this.#running.keys()) this.cancel(call)
   }

@@ -176,6 +176,21 @@ export class CoreGroup implements Group {
     await this.#do({ type: "markRead", upTo: optionalText(upTo, "the id of a message") })
   }
 
+  async mute(options: { readonly forMs?: number } = {}): Promise<void> {
+    const forMs = typeof options === "object" ? options?.forMs : Number.NaN
+    if (forMs !== undefined && !(typeof forMs === "number" && forMs >= 0))
+      throw new ConcordatError("MALFORMED", "pass { forMs } with a number of milliseconds, or nothing to mute for good")
+    await this.#do({ type: "mute", forMs: forMs && Math.min(Math.ceil(forMs), Number.MAX_SAFE_INTEGER) })
+  }
+
+  async unmute(): Promise<void> {
+    await this.#do({ type: "unmute" })
+  }
+
+  async mutedUntil(): Promise<number | undefined> {
+    return (await this.#do<number | undefined>({ type: "mutedUntil" })) ?? undefined
+  }
+
   flush(): Promise<void> {
     return this.#do({ type: "flush" })
   }

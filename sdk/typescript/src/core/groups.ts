@@ -4,6 +4,8 @@ import { fromHex, hex, nameOf, toBytes } from "../bytes.js"
 import { ConcordatError, toConcordatError } from "../error.js"
 import type { Told } from "../events.js"
 import type { Group, NewGroup } from "../group.js"
+import { Lock } from "../lock.js"
+import { Pausable } from "./pausable.js"
 import { rightsOf } from "../people.js"
 import { stable } from "../snapshot.js"
 import { CoreGroup } from "./group.js"
@@ -19,7 +21,9 @@ export class Groups {
   readonly #groups = new Map<string, CoreGroup>()
   readonly #listed = stable<Group>()
   readonly #invitations = stable<Group>()
-  #core!: Core
+  #core!: Pausable
+  readonly #turn = new Lock()
+  #closing: Promise<void> | undefined
   #isClosed = false
   /** Events wait until the program that has opened the client could listen. */
   #early: Told[] | undefined = []
@@ -31,7 +35,8 @@ export class Groups {
 
   static async open(id: string, open: (tell: Tell) => Promise<Core>): Promise<Groups> {
     const groups = new Groups(id)
-    groups.#core = await open((news) => groups.#take(news))
+    groups.#core = new Pausable(() => open((news) => groups.#take(news)))
+    await groups.#core.resume()
     await groups.#start().catch(async (error) => {
       await groups.close()
       throw error
@@ -83,14 +88,40 @@ export class Groups {
     return reply as T
   }
 
+  get isPaused(): boolean {
+    return this.#core.isPaused
+  }
+
+  pause(disconnect?: () => void): Promise<void> {
+    return this.#turn.run(async () => {
+      await this.#core.request({ type: "sendWhatIsLeft" }).catch(() => {})
+      await this.#core.pause().finally(disconnect)
+      this.#setConnection("offline")
+    })
+  }
+
+  resume(): Promise<void> {
+    return this.#turn.run(async () => {
+      if (!this.isPaused && !this.#isClosed) return
+      await this.#core.resume()
+      await this.#start().catch(async (error) => {
+        await this.#core.pause()
+        throw error
+      })
+      this.#noteChange(undefined)
+    })
+  }
+
   close(): Promise<void> {
     this.#isClosed = true
     this.connection = "offline"
-    return this.#core.close()
+    // A pause or a resume may still have the state.
+    this.#closing ??= this.#core.close().then(() => this.#turn.run(async () => {}))
+    return this.#closing
   }
 
   readonly report = (cause: unknown): void => {
-    if (!this.#isClosed) this.#say(["problem", { error: toConcordatError(cause) }])
+    if (!this.#isClosed && !this.isPaused) this.#say(["problem", { error: toConcordatError(cause) }])
   }
 
   async #start(): Promise<void> {

@@ -112,6 +112,7 @@ export class Host implements Core {
 
   async request(request: Request): Promise<unknown> {
     if (this.#closing) throw closedError()
+    if (request.type === "networkChanged") this.#calls.failAll(new ConcordatError("UNAVAILABLE", "the network has changed", {}, true))
     return this.#ask((number) => ({ type: "request", number, request }))
   }
 

@@ -30,6 +30,9 @@ export class Lacking {
   readonly discard = refusing("discard()")
   readonly item = refusing("item()")
   readonly markRead = refusing("markRead()")
+  readonly mute = refusing("mute()")
+  readonly unmute = refusing("unmute()")
+  readonly mutedUntil = refusing("mutedUntil()")
   readonly flush = refusing("flush()")
 
   watchTimeline(): never {

@@ -4,6 +4,7 @@
 mod blocks;
 mod devices;
 mod marks;
+mod mutes;
 mod own_groups;
 mod queue;
 mod read_positions;

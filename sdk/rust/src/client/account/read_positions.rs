@@ -4,7 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use concordat_proto::gateway::v1::{ReadRecordsRequest, WriteRecordRequest};
+use concordat_proto::{
+    gateway::v1::{ReadRecordsRequest, WriteRecordRequest},
+    log::v1::AccountRecord,
+};
 use prost::Message;
 use tokio::sync::watch;
 use tonic::Code;
@@ -17,7 +20,7 @@ use crate::{
     model::{CallError, ConnectionState, StoreError},
     runtime::{sleep, timeout},
     store::{
-        account, conversations,
+        account, conversations, mutes,
         unread::{self, Position},
     },
 };
@@ -38,6 +41,8 @@ struct Positions {
 pub(super) struct Records<T> {
     prefix: &'static str,
     key: Option<SealingKey>,
+    /// As the service has sent them.
+    raw: Vec<AccountRecord>,
     pub(super) all: BTreeMap<String, (u64, T)>,
     changed: std::collections::BTreeSet<String>,
 }
@@ -56,11 +61,11 @@ impl<T: Message + Default> Records<T> {
             None => T::decode(value.strip_prefix(&[UNSEALED])?).ok(),
         };
         let mut all = BTreeMap::new();
-        for record in records {
+        for record in &records {
             let name = String::from_utf8_lossy(&record.key).into_owned();
             all.insert(name.clone(), (record.version, decode(&name, &record.value).unwrap_or_default()));
         }
-        Ok(Some(Records { prefix, key, all, changed: Default::default() }))
+        Ok(Some(Records { prefix, key, raw: records, all, changed: Default::default() }))
     }
 
     /// Calls `change` with the record for an entry's key. It returns whether it has changed the record.
@@ -86,23 +91,33 @@ impl<T: Message + Default> Records<T> {
                 Some(key) => key.seal_bytes(&name, &plain, account.rng().bytes())?,
                 None => [&[UNSEALED], &plain[..]].concat(),
             };
-            match account
-                .transport()
-                .write_record(WriteRecordRequest { key: name.into(), value: value.into(), expected_version })
-                .await
-            {
-                Err(error) if error.facts.contains_key("version") => {
-                    return Err(CallError::lost("another device has written the same record").into());
-                }
-                written => _ = written?,
-            }
+            account.write_record(name, value, expected_version).await?;
         }
         Ok(())
     }
 }
 
 impl Account<'_> {
-    /// Exchanges read positions and names now, unless the cluster is out of reach. What is left is exchanged in the background.
+    /// Fails with a temporary error if the record has another version.
+    pub(super) async fn write_record(
+        &self,
+        name: String,
+        value: Vec<u8>,
+        expected_version: u64,
+    ) -> Result<(), Error> {
+        match self
+            .transport()
+            .write_record(WriteRecordRequest { key: name.into(), value: value.into(), expected_version })
+            .await
+        {
+            Err(error) if error.facts.contains_key("version") => {
+                Err(CallError::lost("another device has written the same record").into())
+            }
+            written => Ok(written.map(drop)?),
+        }
+    }
+
+    /// Exchanges read positions, mutings and names now, unless the cluster is out of reach. What is left is exchanged in the background.
     pub(crate) async fn exchange_now(&self) {
         if matches!(self.inbox().connection_state(), ConnectionState::Connecting | ConnectionState::Online) {
             // The second attempt is for a record that another device has written at the same time.
@@ -123,6 +138,7 @@ impl Account<'_> {
     fn has_anything_to_share(&self) -> bool {
         self.with_store(|store| conversations::unshared(store.db())).is_ok_and(|groups| !groups.is_empty())
             || self.has_names_to_share().unwrap_or(false)
+            || self.with_store(|store| mutes::changes(store.db())).is_ok_and(|changes| !changes.is_empty())
     }
 
     /// Whether a client that has just started has nothing to exchange, because the account has not changed since it last ran.
@@ -149,6 +165,7 @@ impl Account<'_> {
                 .into_iter()
                 .for_each(|group| self.client.announce(group, Scope::Timeline));
         }
+        self.exchange_mutes(&records.raw).await?;
         if let Some(version) = version.filter(|_| versions.has_changed().is_ok_and(|is| !is)) {
             self.with_store(|store| account::set_positions_version(store.db(), version))?;
         }

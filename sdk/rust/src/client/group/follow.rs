@@ -90,6 +90,16 @@ impl GroupDriver<'_> {
         self.unless_removed(looked).await
     }
 
+    /// Reads the log and the branches with one call, and sends nothing.
+    #[cfg(unix)]
+    pub(crate) async fn preview(&self) -> Result<(), Error> {
+        let read = match self.read_branches().await {
+            Ok(None) if self.follows() => Err(CallError::lost("the group was not read to its end").into()),
+            read => read.map(drop),
+        };
+        self.unless_removed(read).await
+    }
+
     /// Ignores a failure if the log shows that this client has been removed meanwhile.
     pub(super) async fn unless_removed(&self, done: Result<(), Error>) -> Result<(), Error> {
         match &done {

@@ -28,7 +28,7 @@ impl Client {
 
 impl Context<'_> {
     /// Returns those of `groups` in which every entry from before the call is applied.
-    async fn current_groups(&self, groups: &[GroupId]) -> BTreeSet<GroupId> {
+    pub(crate) async fn current_groups(&self, groups: &[GroupId]) -> BTreeSet<GroupId> {
         let ends = self.log_ends(groups).await;
         if self.client.inner.supervisor.is_running() {
             self.wait_for_stream(&ends).await;

@@ -91,6 +91,13 @@ impl Groups {
         }
     }
 
+    /// The state file was opened again, and may have changed. The store must be locked.
+    #[cfg(not(target_family = "wasm"))]
+    pub(super) fn unload(&self) {
+        lock(&self.open).clear();
+        lock(&self.states).values().for_each(|state| state.is_unchecked.store(true, Relaxed));
+    }
+
     /// News of revoked members may have been missed in any group.
     pub(super) fn doubt_revoked(&self) {
         lock(&self.states).values().for_each(|state| lock(&state.revoked).doubt());

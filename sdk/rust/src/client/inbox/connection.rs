@@ -77,13 +77,19 @@ impl Inbox<'_> {
         });
     }
 
+    #[cfg(not(target_family = "wasm"))]
+    pub(crate) fn note_pause(&self) {
+        self.change_connection(|_| Connection::default());
+    }
+
     pub(crate) fn note_signed_out(&self) {
         self.change_connection(|_| Connection::new(ConnectionState::SignedOut));
     }
 
     fn change_connection(&self, change: impl FnOnce(Connection) -> Connection) {
         let mut known = lock(&self.state.connection);
-        let new = change(*known);
+        let new =
+            if self.client.is_paused() { Connection::new(ConnectionState::Offline) } else { change(*known) };
         if std::mem::replace(&mut *known, new).state != new.state {
             self.publish(Update::of(None, UpdateEvent::Connection(new.state)));
         }

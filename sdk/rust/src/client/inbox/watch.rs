@@ -36,8 +36,12 @@ impl Inbox<'_> {
     pub(crate) async fn watch_inbox(&self) {
         let mut backoff = self.backoff();
         loop {
+            let begun = Instant::now();
             if let Err(error) = self.receive(&mut backoff).await {
                 self.note_failure(error, "the inbox is not watched now");
+            }
+            if begun.elapsed() > self.options().longest_pause {
+                backoff.reset();
             }
             Tally::count(&self.tally().reconnects);
             self.pause(&mut backoff, None).await;

@@ -88,6 +88,16 @@ impl Identity {
         Some(DeviceProof(format!("{name}:{}", hex::encode(secret.as_slice())).into()))
     }
 
+    /// The key of the payloads that come through APNs and FCM. It is derived like the device's proof.
+    #[cfg(unix)]
+    pub(crate) fn push_key(&self) -> Result<Zeroizing<Vec<u8>>, Error> {
+        let key = Zeroizing::new(
+            self.signer.tls_serialize_detached().map_err(|e| Error::mls("deriving a key", e))?,
+        );
+        let secret = RustCrypto::default().hkdf_extract(HashType::Sha2_256, b"concordat push key v1", &key);
+        Ok(secret.map_err(|e| Error::mls("deriving a key", e))?.as_slice()[..16].to_vec().into())
+    }
+
     pub(crate) fn signer(&self) -> &SignatureKeyPair {
         &self.signer
     }

@@ -153,6 +153,14 @@ impl<R: Records> Shared<R> {
         result
     }
 
+    /// Keeps the session from being used until the guard is dropped. It is then read from its records again.
+    #[cfg(not(target_family = "wasm"))]
+    pub(crate) fn lock_for_reload(&self) -> MutexGuard<'_, Session<R>> {
+        let mut session = self.lock();
+        session.poison();
+        session
+    }
+
     /// Unwraps the session.
     pub fn into_session(self) -> Session<R> {
         self.session.into_inner().unwrap_or_else(PoisonError::into_inner)
@@ -328,6 +336,12 @@ impl<R: Records> Follower<R> {
             ended = self.connect() => ended,
             never = watch => never,
         }
+    }
+
+    /// The next attempt may well succeed, so calls wait for it.
+    pub(crate) fn start_over(&mut self) {
+        self.backoff.reset();
+        self.shared.link.send_replace(Link::CatchingUp);
     }
 
     /// Marks the waiting messages as failed, if `error` means that this device can never send them.

@@ -48,6 +48,11 @@ impl RecordsError {
     pub fn new(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         RecordsError(error.into())
     }
+
+    /// Whether SQLite has failed on an intact state, as on a full disk or during a pause.
+    pub(crate) fn is_unwritable(&self) -> bool {
+        matches!(self.0.downcast_ref(), Some(crate::model::StoreError::Sqlite(_)))
+    }
 }
 
 /// One change in a batch.

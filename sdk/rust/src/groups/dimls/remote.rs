@@ -77,7 +77,12 @@ impl Remote {
         self.line.set_device(proof);
     }
 
-    fn on(line: Line) -> Self {
+    #[cfg(not(target_family = "wasm"))]
+    pub(crate) async fn disconnect(&self, may_reconnect: bool) {
+        self.line.disconnect(may_reconnect).await;
+    }
+
+    pub(crate) fn on(line: Line) -> Self {
         let gateway =
             DimlsGroupsClient::new(line.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
         Remote { gateway, line }

@@ -14,6 +14,7 @@ use std::{
     io,
     os::unix::fs::{FileExt, MetadataExt},
     path::Path,
+    sync::Arc,
     time::Duration,
 };
 
@@ -23,7 +24,10 @@ use self::blocks::{BLOCK_BYTES, Blocks, FORMAT, HEADER_BYTES, Keys, MAGIC};
 use super::{
     Store, beside, configure, connect,
     lock::{Lock, private},
-    schema, use_rollback_journal,
+    schema,
+    snapshot::{Source, open_if_exists},
+    use_rollback_journal,
+    vfs::Database,
 };
 use crate::model::{KeyError, StoreError};
 
@@ -88,7 +92,7 @@ fn open_or_convert(path: &Path, key: &[u8; 32], wait: Duration, converts: bool) 
         match open(path, key, wait)? {
             Some((mut db, FORMAT)) => {
                 schema::migrate(&mut db)?;
-                return Store::with_wal(db, path, LOG);
+                return Ok(Store::with_wal(db, path, LOG)?.opened_from(path, Some(key)));
             }
             Some((db, older)) => convert(db, path, key, Some(older))?,
             None => {}
@@ -102,13 +106,7 @@ fn open(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Option<(Connectio
     let io = |source| StoreError::File { path: path.to_owned(), source };
     let real = path.canonicalize().map_err(io)?;
     let file = OpenOptions::new().read(true).write(true).open(&real).map_err(io)?;
-    let mut header = [0; HEADER_BYTES];
-    file.read_exact_at(&mut header, 0).map_err(|error| StoreError::damaged("its header", error))?;
-    let format = header[MAGIC.len()];
-    if format > FORMAT {
-        return Err(StoreError::NewerSchema { known: FORMAT.into(), got: format.into() });
-    }
-    let keys = Keys::of(key, &header).ok_or_else(|| KeyError::Wrong.at(path))?;
+    let (format, keys) = read_header(&file, path, key)?;
     let lock = Lock::take(&file, wait).map_err(io)?;
     let lock = lock.ok_or_else(|| StoreError::InUse { path: path.to_owned() })?;
     if file.metadata().map_err(io)?.ino() != fs::metadata(&real).map_err(io)?.ino() {
@@ -122,9 +120,34 @@ fn open(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Option<(Connectio
         return Err(StoreError::damaged("it was cut off", "no page is left"));
     }
     sync_folder(&real).map_err(io)?;
-    let db = vfs::connect(vfs::State { pages, journal, log, _lock: lock })?;
+    let db = super::vfs::connect(Arc::new(vfs::State { pages, journal, log, lock: Some(lock) }))?;
     configure(&db, Duration::ZERO)?;
     Ok(Some((db, format)))
+}
+
+fn read_header(file: &File, path: &Path, key: &[u8; 32]) -> Result<(u8, Keys), StoreError> {
+    let mut header = [0; HEADER_BYTES];
+    file.read_exact_at(&mut header, 0).map_err(|error| StoreError::damaged("its header", error))?;
+    let format = header[MAGIC.len()];
+    if format > FORMAT {
+        return Err(StoreError::NewerSchema { known: FORMAT.into(), got: format.into() });
+    }
+    let keys = Keys::of(key, &header).ok_or_else(|| KeyError::Wrong.at(path))?;
+    Ok((format, keys))
+}
+
+/// The files of a state for a snapshot, with the state file first.
+pub(super) fn sources(file: File, path: &Path, key: &[u8; 32]) -> Result<Vec<Source>, StoreError> {
+    let io = |source| StoreError::File { path: path.to_owned(), source };
+    let (format, keys) = read_header(&file, path, key)?;
+    let log = (format == FORMAT).then(|| beside(path, LOG));
+    let beside = open_if_exists(&log.clone().unwrap_or_else(|| beside(path, JOURNAL))).map_err(io)?;
+    // Without a journal, the second one is never read.
+    let [first, second] = [&file, beside.as_ref().unwrap_or(&file)].map(File::try_clone);
+    let [pages, journal] = Blocks::open(format, [first.map_err(io)?, second.map_err(io)?], &keys);
+    let state = Arc::new(vfs::State { pages, journal, log, lock: None });
+    let files = [("", Some(file)), (state.journal_ending(), beside)].into_iter();
+    Ok(files.filter_map(|(ending, file)| Some((ending, file?, state.clone().open(ending)?))).collect())
 }
 
 /// Whether the file is an encrypted state. Only for one that SQLite has refused, so that this process holds no POSIX lock on it.
@@ -132,7 +155,7 @@ pub(super) fn is_encrypted(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| begins_with_magic(&file).unwrap_or(false))
 }
 
-fn begins_with_magic(file: &File) -> io::Result<bool> {
+pub(super) fn begins_with_magic(file: &File) -> io::Result<bool> {
     let mut begin = [0; MAGIC.len()];
     match file.read_exact_at(&mut begin, 0) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
@@ -188,7 +211,7 @@ fn empty_state(path: &Path, key: &[u8; 32]) -> io::Result<(File, Blocks, vfs::St
     let lock = Lock::take(&file, Duration::ZERO)?.ok_or(io::ErrorKind::WouldBlock)?;
     // Format 2 has the same pages, and the rollback journal that SQLite needs for the copy.
     let [pages, journal] = Blocks::open(2, [file.try_clone()?, journal], &keys);
-    Ok((file, pages.try_clone()?, vfs::State { pages, journal, log: None, _lock: lock }))
+    Ok((file, pages.try_clone()?, vfs::State { pages, journal, log: None, lock: Some(lock) }))
 }
 
 fn sync_folder(file: &Path) -> io::Result<()> {

@@ -4,69 +4,49 @@
 //! reads as zeros, which SQLite treats as the end of the log. With a rollback journal SQLite is told that a block is a sector, which it expects to
 //! lose as a whole. In both cases it restores a torn page without reading it.
 
-use std::{
-    collections::BTreeMap,
-    ffi::c_int,
-    fs, io,
-    path::PathBuf,
-    sync::{
-        Arc, LazyLock, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{ffi::c_int, fs, path::PathBuf, sync::Arc};
 
-use ring::rand::{SecureRandom, SystemRandom};
-use rsqlite_vfs::{
-    AccessMode, DeviceCharacteristics, LockLevel, OpenOptions, OpenRequest, OpenedFile, OsCallback,
-    SQLiteIoMethods, SQLiteVfs, SectorSize, SyncOptions, VfsError, VfsErrorCode, VfsFile, VfsResult,
-    VfsStore, register_vfs,
-};
-use rusqlite::{Connection, OpenFlags, ffi};
+use rsqlite_vfs::{DeviceCharacteristics, SectorSize, VfsError, VfsErrorCode, VfsResult};
+use rusqlite::{Connection, ffi};
 
 use super::{
     Lock,
     blocks::{BLOCK_BYTES, Block, Blocks, FRAME_BYTES, OVERHEAD_BYTES},
 };
-use crate::model::StoreError;
+use crate::{
+    model::StoreError,
+    store::vfs::{Database, Part, copy, failed},
+};
 
-const NAME: &str = "concordat-encrypted";
 /// SQLite's log begins with a header of 32 bytes. It is stored at the end of block 0, so that frame N is block N.
 const LOG_SHIFT: u64 = FRAME_BYTES as u64 - 32;
 /// What SQLite reads of a database before it has looked for a journal, for a first guess at the size of pages.
 const FIRST_LOOK_BYTES: usize = 100;
 const _: () = assert!(SectorSize::DEFAULT.bytes() as usize == BLOCK_BYTES);
 
-/// The files of one state, open and locked.
+/// The open files of one state.
 pub(super) struct State {
     pub(super) pages: Blocks,
     pub(super) journal: Blocks,
     /// The path of `journal` if that is a write-ahead log.
     pub(super) log: Option<PathBuf>,
-    pub(super) _lock: Lock,
+    /// `None` for a snapshot, which only reads.
+    pub(super) lock: Option<Lock>,
+}
+
+impl State {
+    pub(super) fn journal_ending(&self) -> &'static str {
+        if self.log.is_some() { "wal" } else { "journal" }
+    }
 }
 
 impl Drop for State {
     fn drop(&mut self) {
         // A closed state is a single file. The lock is still held, and an empty log that stays does no harm.
-        if let Some(log) = self.log.as_ref().filter(|_| self.journal.is_empty()) {
+        if let Some(log) = self.log.as_ref().filter(|_| self.lock.is_some() && self.journal.is_empty()) {
             _ = fs::remove_file(log);
         }
     }
-}
-
-/// By the names that SQLite knows them under, which are not paths.
-fn states() -> MutexGuard<'static, BTreeMap<String, Arc<State>>> {
-    static STATES: Mutex<BTreeMap<String, Arc<State>>> = Mutex::new(BTreeMap::new());
-    STATES.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// The only connection to a state. The files are closed with it.
-pub(super) fn connect(state: State) -> Result<Connection, StoreError> {
-    let (name, flags) =
-        (register(state), OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX);
-    Ok(Connection::open_with_flags_and_vfs(&name, flags, NAME)
-        .inspect_err(|_| drop(states().remove(&name)))?)
 }
 
 /// Copies a database into an empty state, in pages that have room for their encryption.
@@ -84,27 +64,7 @@ pub(super) fn export(db: &Connection, into: State) -> Result<(), StoreError> {
             (&raw mut reserved).cast(),
         );
     }
-    let name = register(into);
-    let copied = db.execute("VACUUM INTO ?1", [format!("file:{name}?vfs={NAME}")]);
-    states().remove(&name);
-    Ok(copied.map(drop)?)
-}
-
-/// Returns the name under which SQLite finds the state.
-fn register(state: State) -> String {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
-    static REGISTERED: LazyLock<()> = LazyLock::new(|| {
-        // SAFETY: the library's own callbacks are used, all that they share is behind a mutex, and this runs once and is never taken back.
-        #[allow(unsafe_code)]
-        let registration = unsafe { register_vfs::<Files, Files>(NAME, (), false) };
-        if let Err(error) = registration {
-            tracing::error!(%error, "SQLite cannot use encrypted states");
-        }
-    });
-    LazyLock::force(&REGISTERED);
-    let name = format!("state{}", NEXT.fetch_add(1, Ordering::Relaxed));
-    states().insert(name.clone(), Arc::new(state));
-    name
+    copy(db, Arc::new(into))
 }
 
 /// A state or its journal.
@@ -115,14 +75,14 @@ struct File {
     last: Option<(u64, Block)>,
 }
 
-impl File {
-    fn named(name: &str) -> Option<File> {
-        let (of_state, ending) = name.split_once('-').unwrap_or((name, ""));
-        let state = states().get(of_state)?.clone();
-        let is_journal = ending == if state.log.is_some() { "wal" } else { "journal" };
-        (is_journal || ending.is_empty()).then_some(File { state, is_journal, last: None })
+impl Database for State {
+    fn open(self: Arc<Self>, ending: &str) -> Option<Box<dyn Part>> {
+        let is_journal = ending == self.journal_ending();
+        (is_journal || ending.is_empty()).then(|| Box::new(File { state: self, is_journal, last: None }) as _)
     }
+}
 
+impl File {
     fn is_log(&self) -> bool {
         self.is_journal && self.state.log.is_some()
     }
@@ -160,14 +120,7 @@ impl File {
     }
 }
 
-fn failed(code: VfsErrorCode) -> impl Fn(io::Error) -> VfsError {
-    move |error| {
-        let code = if error.kind() == io::ErrorKind::StorageFull { VfsErrorCode::Full } else { code };
-        VfsError::new(code, error.to_string().into())
-    }
-}
-
-impl VfsFile for File {
+impl Part for File {
     fn read(&mut self, into: &mut [u8], offset: u64) -> VfsResult<usize> {
         let may_be_torn = match self.is_journal {
             // Recovery reads whole frames and verifies their checksums. Later SQLite reads only the page, and trusts it.
@@ -229,83 +182,14 @@ impl VfsFile for File {
         }
     }
 
-    fn sync(&mut self, _: SyncOptions) -> VfsResult<()> {
+    fn sync(&mut self) -> VfsResult<()> {
         self.blocks().sync().map_err(failed(VfsErrorCode::IoSync))
     }
 
-    // The state is locked for as long as it is open.
-    fn lock(&mut self, _: LockLevel) -> VfsResult<()> {
-        Ok(())
-    }
-
-    fn unlock(&mut self, _: LockLevel) -> VfsResult<()> {
-        Ok(())
-    }
-
-    fn check_reserved_lock(&self) -> VfsResult<bool> {
-        Ok(false)
-    }
-}
-
-/// The open states and their journals. There are no temporary files: a `Store` has those in memory.
-struct Files;
-
-impl VfsStore for Files {
-    type File = File;
-    type AppData = ();
-
-    fn open_file((): &(), request: OpenRequest<'_>) -> VfsResult<OpenedFile<File>> {
-        let file = request.filename.and_then(|name| File::named(name.path()));
-        let file = file.ok_or_else(|| VfsError::new(VfsErrorCode::CantOpen, "no part of a state".into()))?;
-        Ok(OpenedFile { file, access: request.options.access() })
-    }
-
-    fn close_file((): &(), name: Option<&str>, file: File, _: OpenOptions) -> VfsResult<()> {
-        if let Some(name) = name.filter(|_| !file.is_journal) {
-            states().remove(name);
-        }
-        Ok(())
-    }
-
-    fn access((): &(), name: &str, _: AccessMode) -> VfsResult<bool> {
-        File::named(name).map_or(Ok(false), |file| Ok(file.count()? > 0))
-    }
-
-    fn full_pathname((): &(), name: &str) -> VfsResult<String> {
-        Ok(name.into())
-    }
-
-    fn delete_file((): &(), name: &str, _: bool) -> VfsResult<()> {
-        let Some(file) = File::named(name).filter(|file| file.is_journal) else { return Ok(()) };
-        if file.blocks().is_empty() {
+    fn delete(&mut self) -> VfsResult<()> {
+        if self.blocks().is_empty() {
             return Ok(());
         }
-        file.blocks().truncate(0).and_then(|()| file.blocks().sync()).map_err(failed(VfsErrorCode::IoDelete))
-    }
-}
-
-impl SQLiteIoMethods for Files {
-    type Store = Files;
-}
-
-impl SQLiteVfs<Files> for Files {
-    type Os = Files;
-
-    fn os((): &()) -> &Files {
-        &Files
-    }
-}
-
-impl OsCallback for Files {
-    fn sleep(&self, duration: Duration) {
-        std::thread::sleep(duration);
-    }
-
-    fn random(&self, into: &mut [u8]) -> usize {
-        SystemRandom::new().fill(into).map_or(0, |()| into.len())
-    }
-
-    fn epoch_timestamp_in_ms(&self) -> VfsResult<i64> {
-        Ok(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64))
+        self.blocks().truncate(0).and_then(|()| self.blocks().sync()).map_err(failed(VfsErrorCode::IoDelete))
     }
 }

@@ -183,6 +183,13 @@ impl<R: Records> Session<R> {
         Ok(session)
     }
 
+    /// Makes the next use read the session from its records.
+    #[cfg(not(target_family = "wasm"))]
+    pub(super) fn poison(&mut self) {
+        self.poisoned = true;
+        self.reread_queue();
+    }
+
     /// After an operation that could not be stored, goes back to what is stored. Items that were received since must be received again.
     pub(super) fn reload_if_poisoned(&mut self) -> Result<(), DimlsError> {
         if !self.poisoned {

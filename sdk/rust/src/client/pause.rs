@@ -1,0 +1,71 @@
+//! Pausing a client, and reconnecting at once.
+
+use std::time::Duration;
+
+use super::Client;
+use crate::runtime::timeout;
+#[cfg(not(target_family = "wasm"))]
+use {
+    super::Scope,
+    crate::{
+        error::Error,
+        groups::common::identity::Identity,
+        store::{Store, StoreError, conversations},
+    },
+};
+
+impl Client {
+    pub(crate) fn is_paused(&self) -> bool {
+        *self.inner.is_paused.borrow()
+    }
+
+    /// Ends every wait for a retry.
+    pub(crate) fn retry_now(&self) {
+        self.inner.is_paused.send_modify(|_| ());
+    }
+
+    /// Sleeps before a retry. Returns whether that was cut short, because the client has paused, resumed or changed its network.
+    pub(super) async fn sleep_before_retry(&self, pause: Duration) -> bool {
+        timeout(pause, self.inner.is_paused.subscribe().changed()).await.is_ok()
+    }
+
+    pub(super) async fn until_resumed(&self) {
+        // The client itself keeps the sender.
+        _ = self.inner.is_paused.subscribe().wait_for(|is_paused| !is_paused).await;
+    }
+}
+
+#[cfg(not(target_family = "wasm"))]
+impl Client {
+    /// While a client is paused, its calls are not retried.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        self.inner.is_paused.send_replace(is_paused);
+        self.inbox().note_pause();
+    }
+
+    pub(crate) async fn disconnect(&self, may_reconnect: bool) {
+        self.inner.resources.transport.disconnect(may_reconnect).await;
+    }
+
+    /// Locks the state file again. Another process may have used keys meanwhile, so nothing in memory is trusted.
+    pub(crate) fn reacquire_store(&self) -> Result<(), Error> {
+        let is_own = |store: &Store| match Identity::load(store)? {
+            Some(stored) if stored.signer().public() == self.inner.resources.identity.signer().public() => {
+                Ok(())
+            }
+            _ => {
+                Err(Error::from(StoreError::damaged("it was replaced during the pause", "another identity")))
+            }
+        };
+        let changed = self.reloading_sessions(|| {
+            self.with_store(|store| {
+                let has_changed = store.reacquire(is_own)?;
+                self.inner.groups.unload();
+                self.timelines().note_next_expiry(store);
+                Ok::<_, Error>(if has_changed { conversations::all(store.db())? } else { Vec::new() })
+            })
+        })?;
+        changed.into_iter().for_each(|group| self.announce(group, Scope::State));
+        Ok(())
+    }
+}

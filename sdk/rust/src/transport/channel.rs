@@ -1,0 +1,105 @@
+//! What every call of a native client passes: it gets the app's token, or is refused because the client is paused or may only read.
+
+use std::{
+    fmt,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
+use http::{HeaderValue, Request, Response, header::AUTHORIZATION};
+use tonic::{Status, body::Body, codegen::Service};
+use zeroize::Zeroizing;
+
+use super::switch::Switch;
+use crate::{limits::CALL_TIMEOUT, runtime::timeout};
+
+/// The calls that carry nothing which the client has encrypted or signed, and take nothing out of its inbox.
+const READS: [&str; 10] = [
+    "ChangeListen",
+    "GetGroupInfo",
+    "GetHead",
+    "GetLogEnds",
+    "GetRatchetTree",
+    "Listen",
+    "ReadBranchEntries",
+    "ReadEntries",
+    "ReadRecords",
+    "Subscribe",
+];
+
+/// A callback that returns the client's token (JWT). It is called before every call to the gateway, so it should keep a token until
+/// shortly before that expires. If it fails, the client behaves as if it were offline, and asks again.
+#[derive(Clone)]
+pub struct TokenSource(Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>);
+
+impl TokenSource {
+    /// Wraps a callback.
+    pub fn new<F, E>(token: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        TokenSource(Arc::new(move || token().map_err(|error| error.to_string()).boxed()))
+    }
+
+    async fn header(&self) -> Result<HeaderValue, Status> {
+        let token =
+            timeout(CALL_TIMEOUT, (self.0)()).await.unwrap_or_else(|_| Err("it does not return".into()));
+        let token = Zeroizing::new(
+            token.map_err(|why| Status::unavailable(format!("the token callback has failed: {why}")))?,
+        );
+        let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim()))
+            .map_err(|_| Status::unauthenticated("the token has characters that no JWT has"))?;
+        value.set_sensitive(true);
+        Ok(value)
+    }
+}
+
+impl fmt::Debug for TokenSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenSource")
+    }
+}
+
+/// Clones share one connection.
+#[derive(Clone)]
+pub(crate) struct Channel {
+    pub(super) inner: service_kit::channel::Channel,
+    pub(super) switch: Arc<Switch>,
+    pub(super) token: Option<TokenSource>,
+    /// Only [`READS`] pass.
+    pub(super) is_preview: bool,
+}
+
+impl Service<Request<Body>> for Channel {
+    type Response = Response<Body>;
+    type Error = Status;
+    type Future = BoxFuture<'static, Result<Response<Body>, Status>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let Channel { mut inner, switch, token, is_preview } = self.clone();
+        Box::pin(async move {
+            if !switch.is_on() {
+                return Err(Status::unavailable("this client is paused until `resume`"));
+            }
+            if is_preview && !READS.contains(&request.uri().path().rsplit('/').next().unwrap_or_default()) {
+                return Err(Status::unavailable("only the app can continue in this group"));
+            }
+            if let Some(token) = token {
+                request.headers_mut().insert(AUTHORIZATION, token.header().await?);
+            }
+            inner.call(request).await
+        })
+    }
+}
+
+impl fmt::Debug for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}
