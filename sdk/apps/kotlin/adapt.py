@@ -33,10 +33,21 @@ def replace(source: str, pattern: str, replacement: str) -> str:
     return changed
 
 
+def with_released_connect(source: str) -> str:
+    """On the JVM, the parameter `tokenSource` makes another method. Java, and Kotlin that is already compiled, call the one without it."""
+    overload = (
+        r"\g<0>\n\n    /** Like the other `connect`, without a `tokenSource`. */\n    @Throws(ConcordatException::class)"
+        r"\n    \1): Client = connect(id, state, gateway, token, ca, device, stateKey, requireEncryptedState, null)\n"
+    )
+    return replace(source, r"(suspend fun `connect`\([^)]*), `tokenSource`.*?\n    \}", overload)
+
+
 def main(file: Path) -> None:
-    source = with_equality(file.read_text())
+    source = with_released_connect(with_equality(file.read_text()))
     source = replace(source, r"(open class Client:.*?override fun destroy\(\) \{)", r"\1\n        if (!wasDestroyed.get()) stopBlocking()")
-    file.write_text(replace(source, r"public interface Progress\b", "public fun interface Progress"))
+    for callback in ("Progress", "TokenSource"):
+        source = replace(source, rf"public interface {callback}\b", f"public fun interface {callback}")
+    file.write_text(source)
 
 
 if __name__ == "__main__":

@@ -62,3 +62,33 @@ final class ProgressHandlerAdapter: ProgressListener {
 
     func update(done: UInt64, total: UInt64) { handler(done, total) }
 }
+
+/// Returns a valid token. It is called before every call to the gateway, so cache the token. While it throws, the client is offline.
+public typealias TokenProvider = @Sendable () async throws -> String
+
+final class TokenProviderAdapter: TokenSource {
+    /// The semaphore orders the write before the read.
+    private final class Answer: @unchecked Sendable {
+        var result: Result<String, TokenError>!
+        let isReady = DispatchSemaphore(value: 0)
+    }
+
+    private let provider: TokenProvider
+
+    init(_ provider: @escaping TokenProvider) { self.provider = provider }
+
+    /// Blocks a thread of the library, never one of Swift's.
+    func token() throws -> String {
+        let answer = Answer()
+        Task {
+            do {
+                answer.result = .success(try await provider())
+            } catch {
+                answer.result = .failure(.unavailable(reason: String(describing: error)))
+            }
+            answer.isReady.signal()
+        }
+        answer.isReady.wait()
+        return try answer.result.get()
+    }
+}

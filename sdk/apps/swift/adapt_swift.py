@@ -8,7 +8,7 @@ from pathlib import Path
 # SwiftUI has a `Group`, and Foundation a `Progress`. UniFFI's own renaming breaks operators and callbacks.
 NAMES = {"Group": "ChatGroup", "Progress": "ProgressListener"}
 # Parameters that take a closure in place of an object: the name, UniFFI's protocol, and the closure's type in Extensions.swift.
-CLOSURES = [("progress", "ProgressListener", "ProgressHandler")]
+CLOSURES = [("progress", "ProgressListener", "ProgressHandler"), ("tokenSource", "TokenSource", "TokenProvider")]
 
 
 def replace(source: str, pattern: str, replacement: str | Callable[[re.Match[str]], str]) -> str:
