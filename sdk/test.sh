@@ -1,13 +1,21 @@
 #!/usr/bin/env bash
-# Tests the packages for apps: builds and installs them as docs/apps/getting-started.md says, runs the manual's snippets in four languages, and puts
-# members in all languages into one group. Then it runs the TypeScript package's own tests. Needs the project's programs: cargo build --workspace --bins
+# Tests the packages for apps: builds and installs them as docs/apps/getting-started.md says, runs the manual's snippets in five languages, and puts
+# members in four languages into one group. Then it runs the TypeScript package's own tests. Needs the project's programs: cargo build --workspace --bins
 # --page runs only the installation and the first conversation. --quick leaves out the longest tests in Chromium. --no-scenarios, as the first
-# argument, leaves out test_scenarios.py.
+# argument, leaves out test_scenarios.py and what needs large tools: Swift, Android, and the layouts of the packages for phones.
 # Installs what else is missing, as root on Debian; elsewhere it says what that is.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/test"
 
+slow=(test_scenarios test_layouts test_swift test_android)
+[ "${1:-}" != --no-scenarios ] || { slow=() && shift; }
+[ "${1:-}" != --page ] || slow=()
+
 missing=()
+if ((${#slow[@]} > 0)); then
+  PATH=$PATH:$(../../scripts/swift.sh)
+  hash clang ld.lld llvm-readelf 2>/dev/null || missing+=(clang lld llvm)
+fi
 command -v mvn >/dev/null || missing+=(maven)
 command -v javac >/dev/null || missing+=(default-jdk-headless)
 python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || missing+=(python3-venv python3-pip)
@@ -25,10 +33,8 @@ export MAVEN_OPTS="-Dmaven.repo.local=${XDG_CACHE_HOME:-$HOME/.cache}/concordat/
 MAVEN_OPTS+=" -Dmaven.wagon.rto=60000 -Daether.connector.requestTimeout=60000"
 # In a run this short, the optimizing JIT compiler and a parallel collector cost more than they save.
 MAVEN_OPTS+=" -XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
-scenarios=(test_scenarios)
-[ "${1:-}" != --no-scenarios ] || { scenarios=() && shift; }
 ../../scripts/lint-python.sh
 python3 -m unittest -v test_page
 [ "${1:-}" != --page ] || exit 0
-"$SCRATCH/chat-python/env/bin/python" bounded.py -v test_manual test_idioms test_groups test_people "${scenarios[@]}"
+"$SCRATCH/chat-python/env/bin/python" bounded.py -v test_manual test_idioms test_groups test_people test_phone "${slow[@]}"
 ../typescript/test.sh "$@"

@@ -51,7 +51,7 @@ jobs:
             make test ARGS="--test processes -- full_file_system:: failing_disk::" | tee "$RUNNER_TEMP/disks"
           grep -q '^Repeat this run.* Nothing was skipped' "$RUNNER_TEMP/disks"
 
-  # `.ci/run` leaves out the tests in Chromium and the slowest others.
+  # `.ci/run` leaves out Swift, Android, the tests in Chromium and the slowest others.
   packages:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
@@ -63,6 +63,7 @@ jobs:
             ~/.cache/concordat/rocksdb-*
             ~/.cache/concordat/tools
           key: tools-${{ runner.os }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', '.config/last-release', 'scripts/*.sh', 'scripts/compatibility/compare') }}
+      - run: sudo apt-get -q update && sudo apt-get -qy install clang lld llvm
       - run: make packages
         env:
           CARGO_INCREMENTAL: 0

@@ -1,4 +1,4 @@
-# The parts of `make nightly`, each on a machine of its own. The packages and Kubernetes are in ci.yml.
+# The parts of `make nightly`, each on a machine of its own. Kubernetes is in ci.yml.
 name: Nightly
 
 on:
@@ -16,7 +16,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [new-seeds, bugs, timeline-bugs, features, lint-web, demo, demo-mesh, demo-regions, install-check, fuzz, compatibility, upgrade-check]
+        part: [new-seeds, bugs, timeline-bugs, features, lint-web, demo, demo-mesh, demo-regions, packages, phone-targets,
+          install-check, fuzz, compatibility, upgrade-check]
     steps:
       - uses: actions/checkout@v6
         with:
@@ -33,7 +34,12 @@ jobs:
       # In CI, `make test` fails without them.
       - if: matrix.part == 'new-seeds'
         run: scripts/chart-tools.sh
+      - if: matrix.part == 'packages'
+        run: sudo apt-get -q update && sudo apt-get -qy install clang lld llvm
       - run: make ${{ matrix.part }}
         env:
           CARGO_INCREMENTAL: 0
           FAIL_ON_FLAKY: 1
+
+  phones:
+    uses: ./.github/workflows/phones.yml

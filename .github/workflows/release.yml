@@ -79,51 +79,21 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
 
-  android:
-    needs: release
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v6
-      - run: rustup target add aarch64-linux-android x86_64-linux-android && cargo install --locked cargo-ndk
-      - name: The library for phones and emulators, and the Kotlin that calls it
-        run: |
-          cargo ndk --target arm64-v8a --target x86_64 --platform 24 --output-dir android/jniLibs build --locked --release -p concordat-apps
-          sdk/apps/build.sh "$RUNNER_TEMP/packages"
-          cp -r sdk/apps/kotlin/made/sources android/kotlin
-          cp -r sdk/apps/python/notices android/notices
-          zip -r concordat-android.zip android
-      - uses: actions/attest-build-provenance@v3
-        with:
-          subject-path: concordat-android.zip
-      - run: gh release upload "$GITHUB_REF_NAME" concordat-android.zip
-        env:
-          GH_TOKEN: ${{ github.token }}
+  phones:
+    uses: ./.github/workflows/phones.yml
 
-  ios:
-    needs: release
-    runs-on: macos-15
-    timeout-minutes: 60
+  publish-phones:
+    needs: [release, phones]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v6
-      - run: rustup target add aarch64-apple-ios aarch64-apple-ios-sim
-      - name: The framework for phones and simulators, and the Swift that calls it
-        run: |
-          sdk/apps/build.sh "$RUNNER_TEMP/packages"
-          swift=$RUNNER_TEMP/packages/swift
-          mkdir headers ios
-          cp "$swift"/*.h headers && cp "$swift"/*.modulemap headers/module.modulemap && cp "$swift"/*.swift ios
-          cp -r sdk/apps/python/notices ios/notices
-          libraries=()
-          for target in aarch64-apple-ios aarch64-apple-ios-sim; do
-            cargo rustc --locked --release -p concordat-apps --lib --crate-type staticlib --target "$target"
-            libraries+=(-library "target/$target/release/libconcordat.a" -headers headers)
-          done
-          xcodebuild -create-xcframework "${libraries[@]}" -output ios/concordatFFI.xcframework
-          zip -r concordat-ios.zip ios
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: concordat-*
+          merge-multiple: true
       - uses: actions/attest-build-provenance@v3
         with:
-          subject-path: concordat-ios.zip
-      - run: gh release upload "$GITHUB_REF_NAME" concordat-ios.zip
+          subject-path: concordat-*.zip
+      - run: gh release upload "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" concordat-android.zip concordat-ios.zip
         env:
           GH_TOKEN: ${{ github.token }}

@@ -1,7 +1,7 @@
-"""The scenarios of docs/apps/, in TypeScript, Python, Kotlin and Rust, with TLS, tokens and access control.
+"""The scenarios of docs/apps/, in TypeScript, Python, Kotlin and Rust, with TLS, tokens and access control. test_swift.py adds Swift.
 
 Each program (`manual/`, and `concordat-manual` for Rust) has one scenario for each page, with people of its own, and prints what they observe.
-All four have to print `manual/expected.txt`. scripts/snippets.py copies their marked regions into the pages.
+All have to print `manual/expected.txt`. scripts/snippets.py copies their marked regions into the pages.
 
 Their arguments are: the gateway, an address without a gateway, the attachment store, `concordat-certs`, its folder, a folder for states, and
 the scenarios to run. Set SCENARIOS="groups roles" to run only those.
@@ -32,7 +32,7 @@ def expected() -> str:
     return "".join(text for text in scenarios if text and (not ONLY or text.split()[1] in ONLY))
 
 
-class Manual(unittest.TestCase):
+class Transcript(unittest.TestCase):
     maxDiff = None
 
     @classmethod
@@ -54,6 +54,8 @@ class Manual(unittest.TestCase):
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertEqual(done.stdout, expected())
 
+
+class Manual(Transcript):
     def test_typescript(self) -> None:
         here = installed("chat") / "manual"
         shutil.copytree(MANUAL, here, dirs_exist_ok=True)

@@ -16,33 +16,22 @@ PAGE = (ROOT / "docs/apps/getting-started.md").read_text()
 PLAIN_GRPC = (ROOT / "docs/apps/plain-grpc.md").read_text()
 # A block of code, and what was said before it.
 STEP = re.compile(r"(?P<said>(?:(?!```).*\n)*)```(?P<language>\w+)\n(?P<code>(?:(?!```).*\n)*)```\n")
+FIRST = PAGE.split("\n## A first conversation\n")[1].split("\n## ")[0]
+SECTIONS = {section.split("\n")[0]: section for section in [*FIRST.split("\n### ")[1:], PLAIN_GRPC]}
 
 
-class Page(unittest.TestCase):
+class Reader(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         cls.gateway = Gateway()
         cls.addClassCleanup(cls.gateway.stop)
 
-    def test_a_stranger_gets_from_nothing_to_a_message_in_every_language(self):
-        first = PAGE.split("\n## A first conversation\n")[1].split("\n## ")[0]
-        expected = re.search(r"It prints `(.*?)`", first)[1]
-        for section in [*first.split("\n### ")[1:], PLAIN_GRPC]:
-            title = section.split("\n")[0]
-            with self.subTest(title):
-                self.here, printed = ROOT, ""
-                for step in STEP.finditer(section):
-                    printed += self.take(**step.groupdict())
-                if "Save this as" in section:
-                    self.assertIn(expected, printed)
-
-    def test_the_javascript_of_the_page_is_typescript(self):
-        here = Path(os.environ["SCRATCH"], "chat")
-        shutil.copy(here / "talk.mjs", here / "talk.mts")
-        compiler = ROOT / "sdk/typescript/node_modules/.bin/tsc"
-        flags = "--noEmit --strict --skipLibCheck --module nodenext --target es2023 --lib es2023,dom talk.mts"
-        done = subprocess.run([compiler, *flags.split()], cwd=here, capture_output=True, text=True)
-        self.assertEqual(done.returncode, 0, done.stdout)
+    def follow(self, section: str) -> None:
+        self.here, printed = ROOT, ""
+        for step in STEP.finditer(section):
+            printed += self.take(**step.groupdict())
+        if "Save this as" in section:
+            self.assertIn(re.search(r"It prints `(.*?)`", FIRST)[1], printed)
 
     def take(self, said, language, code):
         """Takes one step. Returns what it printed."""
@@ -74,6 +63,23 @@ class Page(unittest.TestCase):
         self.assertEqual(done.returncode, 0, f"{command}\n{done.stdout}")
         self.here = Path(here.read_text().strip())
         return done.stdout
+
+
+class Page(Reader):
+    def test_a_stranger_gets_from_nothing_to_a_message_in_every_language(self):
+        for title, section in SECTIONS.items():
+            # test_swift.py follows that section, which needs a large toolchain.
+            if title != "Swift":
+                with self.subTest(title):
+                    self.follow(section)
+
+    def test_the_javascript_of_the_page_is_typescript(self):
+        here = Path(os.environ["SCRATCH"], "chat")
+        shutil.copy(here / "talk.mjs", here / "talk.mts")
+        compiler = ROOT / "sdk/typescript/node_modules/.bin/tsc"
+        flags = "--noEmit --strict --skipLibCheck --module nodenext --target es2023 --lib es2023,dom talk.mts"
+        done = subprocess.run([compiler, *flags.split()], cwd=here, capture_output=True, text=True)
+        self.assertEqual(done.returncode, 0, done.stdout)
 
 
 if __name__ == "__main__":

@@ -94,9 +94,8 @@ suspend fun World.signIn() {
     val (state, stateKey) = "$folder/$ann-laptop.state" to ByteArray(32).also(SecureRandom()::nextBytes)
     fun freshToken() = tokenOf(ann)
     // region: connect
-    Client.connect(ann, state, device = "laptop", stateKey = stateKey, gateway = gateway, token = freshToken(), ca = ca).use { client ->
+    Client.connect(ann, state, device = "laptop", stateKey = stateKey, gateway = gateway, tokenSource = { freshToken() }, ca = ca).use { client ->
         show("signed in as ${client.id()}")
-        client.setToken(freshToken()) // Before the last one expires.
         // endregion
         client.createWith(listOf(), name = "Notes")
     // region: connect
