@@ -159,6 +159,7 @@ async fn places_that_are_gone_are_forgotten_and_what_a_gateway_has_left_undone_a
         taker: Bytes::from_static(&[1; 16]),
         client_ids: Vec::new(),
         others: vec![Bytes::from_static(b"bob")],
+        ..Default::default()
     });
     assert!(matches!(order(&cluster, take).await, Outcome::WakeupsTaken(taken) if taken.clients.is_empty()));
     let begun = tokio::time::Instant::now();

@@ -73,12 +73,13 @@ async fn an_archive_of_version_1_opens_whole_and_a_changed_one_adds_nothing() {
 }
 
 #[tokio::test]
-async fn states_of_versions_12_and_13_and_an_archive_of_version_2_open_whole() {
-    assert_opens_whole(include_bytes!("../store/samples/version-12.state"));
-    assert_opens_whole(include_bytes!("../store/samples/version-13.state"));
+async fn states_of_versions_12_to_14_and_an_archive_of_version_2_open_whole() {
+    assert_opens_whole(include_bytes!("../store/samples/version-12.state"), None);
+    assert_opens_whole(include_bytes!("../store/samples/version-13.state"), None);
+    assert_opens_whole(include_bytes!("../store/samples/version-14.state"), Some(super::MUTED_FOREVER));
 }
 
-fn assert_opens_whole(sample: &[u8]) {
+fn assert_opens_whole(sample: &[u8], muted_until: Option<u64>) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state");
     fs::write(&path, sample).unwrap();
@@ -88,6 +89,7 @@ fn assert_opens_whole(sample: &[u8]) {
         new.import_history(include_bytes!("../store/samples/history-2.archive"), &ARCHIVE_KEY).unwrap(),
         3
     );
+    assert_eq!(bob.groups().unwrap()[0].muted_until().unwrap(), muted_until);
     for app in [&bob, &new] {
         let group = app.groups().unwrap().remove(0);
         let items = group.timeline(&Page::default()).unwrap().items;

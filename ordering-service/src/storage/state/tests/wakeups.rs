@@ -173,7 +173,8 @@ fn a_client_that_does_not_come_is_woken_again_ever_more_rarely() {
             .sleepers(&Notification::zip(ids(&["bob"]), vec![]), machine.at_ms)
             .unwrap()
             .to_wake
-            .contains(&ids(&["bob"])[0])
+            .iter()
+            .any(|news| news.client == "bob")
         {
             machine.at_ms += WAKEUP_AGAIN_MS;
         }

@@ -6,7 +6,9 @@ use concordat_proto::{
     gateway::v1::{ListWakeupsRequest, gateway_client::GatewayClient},
     log::v1::Reason,
 };
-use mls_client::{Client, GroupKind, NewGroup, Notice, Policy, Rights, Role};
+use mls_client::{
+    Client, GroupKind, NewGroup, Notice, Policy, Rights, Role, app::App, dimls::remote::Remote,
+};
 use testbed::{check::check_access, room::Room};
 
 use super::{
@@ -149,6 +151,40 @@ async fn a_member_in_another_region_is_woken_and_is_told_what_retention_has_dele
         sleeper.sync(&group).await.unwrap();
         let notices = sleeper.notices(&group).unwrap();
         assert!(notices.iter().any(|notice| matches!(notice, Notice::EntriesMissed { .. })), "{notices:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_was_muted_in_one_region_sends_no_push_from_the_other() {
+    let push = PushService::start().await;
+    let ca = push.parts().ca.unwrap();
+    let gateway_args = strings(["--push-private-host", &push.host, "--push-ca", ca.to_str().unwrap()]);
+    let world = World::start(Setup { gateway_args, ..Setup::default() }).await;
+    for (name, witness, site, far) in [("ann", "bob", "main", "eu"), ("cid", "dee", "eu", "main")] {
+        let sleepers = [world.client(name, site).await, world.client(witness, site).await];
+        let writer = world.client(&format!("to-{name}"), far).await;
+        let unused = Remote::new("127.0.0.1:1", sleepers[0].id(), &Default::default()).unwrap();
+        let app = App::new(sleepers[0].clone(), unused, Default::default()).unwrap();
+        world.cluster.wait_caught_up().await.unwrap();
+        let group = writer.create_group(NewGroup::default()).await.unwrap();
+        writer.invite(&group, &sleepers.each_ref().map(|of| of.id().clone())).await.unwrap();
+        let muted = app.receive_invitations(Duration::from_millis(200)).await.unwrap().remove(0);
+        muted.mute(None).await.unwrap();
+        for (sleeper, name) in sleepers.iter().zip([name, witness]) {
+            sleeper.register_wakeup(push.subscription(name)).await.unwrap();
+        }
+        world.cluster.wait_caught_up().await.unwrap();
+        writer.send(&group, "unheard").await.unwrap();
+        push.posted(witness, 1).await;
+        // The witness's second notification is sent after all for the first message.
+        let other = writer.create_group(NewGroup::default()).await.unwrap();
+        writer.invite(&other, &[sleepers[1].id().clone()]).await.unwrap();
+        push.posted(witness, 2).await;
+        assert!(push.posts(name).is_empty());
+        muted.unmute().await.unwrap();
+        world.cluster.wait_caught_up().await.unwrap();
+        writer.send(&group, "heard").await.unwrap();
+        push.posted(name, 1).await;
     }
 }
 
