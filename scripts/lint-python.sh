@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 sources=(scripts/check-*.py scripts/snippets.py scripts/test_checks.py scripts/compatibility/*.py sdk/apps/{kotlin,swift,android,ios}/*.py)
 # These import the generated module, which exists only in a built package.
 users=(sdk/apps/python/document.py sdk/apps/python/package.py sdk/examples/bot.py)
-tests=(sdk/test/test_idioms.py sdk/test/test_{manual,swift,android,layouts}.py sdk/test/phone_app.py sdk/test/manual)
+tests=(sdk/test/test_idioms.py sdk/test/phone.py sdk/test/test_{phone,manual,swift,android,layouts}.py sdk/test/phone_app.py sdk/test/manual)
 
 ruff=0.17.8 mypy=2.5.0
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/concordat/ruff-$ruff-mypy-$mypy

@@ -53,4 +53,6 @@ cp swift/Package.swift "$swift"
 cp swift/module.modulemap "$swift/Sources/ConcordatFFI"
 add_library "$swift/lib"
 cp -r python/notices "$swift"
+# The bare sources, for builds that take them from there.
+generate "$built" swift "$out/swift"
 ls -l "$out"
