@@ -108,7 +108,13 @@ export class Client {
   }
 
   /** @internal */
-  static async openOn({ reopen, disconnect }: Platform, given: Store, transport: Transport, options: ClientOptions, closed: AbortController): Promise<Client> {
+  static async openOn(
+    { reopen, disconnect }: Platform,
+    given: Store,
+    transport: Transport,
+    options: ClientOptions,
+    closed: AbortController,
+  ): Promise<Client> {
     let [store, isFirst] = [given, true]
     const nextStore = async () => {
       if (!reopen) return borrowed(store)
@@ -419,7 +425,10 @@ export class Client {
 
   /** Stops the client and releases its state. Queued messages and changes are sent after the next `connect`. */
   close(): Promise<void> {
-    this.#closing ??= this.#backend.close().finally(this.#disconnect).finally(() => this.#kept?.close())
+    this.#closing ??= this.#backend
+      .close()
+      .finally(this.#disconnect)
+      .finally(() => this.#kept?.close())
     return this.#closing
   }
 

@@ -69,7 +69,9 @@ function oauth({ headers }, body) {
     iss === EMAIL &&
     aud === `${oauthUrl}/token` &&
     scope === "https://www.googleapis.com/auth/firebase.messaging" &&
-    iat <= now() && now() < exp && exp - iat <= 3600
+    iat <= now() &&
+    now() < exp &&
+    exp - iat <= 3600
   if (!isGranted) return { status: 400, answer: { error: "invalid_grant" } }
   // So short that a test sees renewals.
   const answer = { access_token: randomUUID(), token_type: "Bearer", expires_in: 10 }
@@ -115,8 +117,14 @@ const account = { type: "service_account", project_id: PROJECT, client_email: EM
 writeFileSync(path("apns.p8"), pem(apple))
 writeFileSync(path("fcm.json"), JSON.stringify(account))
 const flags = {
-  "--apns-key": path("apns.p8"), "--apns-key-id": KEY_ID, "--apns-team-id": TEAM, "--apns-topic": BUNDLE, "--apns-url": apnsUrl,
-  "--fcm-key": path("fcm.json"), "--fcm-url": fcmUrl, "--push-ca": path("ca.pem"),
+  "--apns-key": path("apns.p8"),
+  "--apns-key-id": KEY_ID,
+  "--apns-team-id": TEAM,
+  "--apns-topic": BUNDLE,
+  "--apns-url": apnsUrl,
+  "--fcm-key": path("fcm.json"),
+  "--fcm-url": fcmUrl,
+  "--push-ca": path("ca.pem"),
 }
 console.log(JSON.stringify(Object.entries(flags).flat()))
 process.stdin.resume().on("end", () => process.exit())

@@ -29,7 +29,8 @@ const LEADER_WAIT_MS = 30_000
 
 /** Part of the channel's name, so that tabs with incompatible versions of this package do not hear each other. */
 const PROTOCOL = 3
-const REPEATABLE_ACTIONS = "messages page waiting keys sync update accept sendTransient flush timeline diff item markRead mute unmute mutedUntil".split(" ")
+const REPEATABLE_ACTIONS =
+  "messages page waiting keys sync update accept sendTransient flush timeline diff item markRead mute unmute mutedUntil".split(" ")
 
 const isRepeatable = (request: Request) =>
   request.type === "inGroup"
