@@ -456,10 +456,10 @@ pub const OVERDUE_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const SLEEPERS_MAX: usize = 1024;
 /// Clients whose wake-ups are taken at once.
 pub(crate) const WAKEUPS_TAKEN_MAX: usize = 256;
-/// So often that is under way at the same time, ...
-pub(crate) const TAKEN_AT_ONCE: usize = 16;
-/// ... each with so many posts at a time.
-pub(crate) const POSTS_AT_ONCE: usize = 32;
+/// Posts in progress to one kind of push service.
+pub(crate) const POSTS_AT_ONCE: usize = 512;
+/// The same, with those that wait.
+pub(crate) const POSTS_WAITING_MAX: usize = 16_384;
 /// How long a push service may take to answer.
 pub(crate) const POST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connections to one push service that are kept for later.

@@ -186,6 +186,23 @@ class Phones(unittest.IsolatedAsyncioTestCase):
         self.assertEqual((await phone("texts", family.id())).count("unheard"), 2)
         self.assertEqual([await phone("muted", group.id()) for group in (family, crew)], [await muted.muted_until(), None])
 
+    async def test_an_invitation_rings_once_and_shows_its_messages_when_another_device_has_accepted(self):
+        phone, other, family, _ = await self.with_groups("ida")
+        await phone("pause")
+        laptop = await self.meet("ida", device="laptop")
+        unasked = await other.create_with(["ida"])
+        self.assertEqual((await phone.notified())[0], "INVITATION")
+        await say(unasked, "unheard")
+        await laptop.create_with([other.person()])
+        await say(family, "heard")
+        self.assertEqual((await phone.notified())[3], "heard")
+        self.assertTrue(self.services.of(phone.device).empty())
+        await laptop.sync()
+        await laptop.group(unasked.id()).accept()
+        async with asyncio.timeout(TIMEOUT):
+            while (await phone.show(phone.seen[0]["push"]))[3] != "unheard":
+                await laptop.sync()
+
     async def test_an_unregistered_or_throttled_device_is_left_alone(self):
         devices = [("APNS", "dead" * 16, 410), ("FCM", "dead", 404), ("FCM", "busy", 429), ("APNS", "bad0" * 16, 400)]
         names, sender = [f"eve{number}" for number in range(len(devices))], await self.meet("eve")

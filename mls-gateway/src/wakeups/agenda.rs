@@ -19,7 +19,7 @@ pub(super) struct Agenda {
     /// Groups that were looked at, and until when they are left alone.
     resting: HashMap<GroupId, Instant>,
     clients: BTreeMap<Notification, Instant>,
-    acknowledged: Vec<Notification>,
+    acknowledged: Vec<(Notification, bool)>,
     came: HashMap<ClientId, Instant>,
 }
 
@@ -36,8 +36,8 @@ pub(super) struct Due {
     /// Groups with news, each with the client that needs not be told.
     pub(super) groups: Vec<(GroupId, Option<ClientId>)>,
     pub(super) clients: Vec<Notification>,
-    /// Notifications that have arrived.
-    pub(super) acknowledged: Vec<Notification>,
+    /// Notifications that have arrived, and whether the cluster knows that.
+    pub(super) acknowledged: Vec<(Notification, bool)>,
     /// Clients that have come to fetch, and when.
     pub(super) came: Vec<(ClientId, Instant)>,
 }
@@ -78,9 +78,9 @@ impl Agenda {
         }
     }
 
-    pub(super) fn acknowledge(&mut self, arrived: Notification) {
+    pub(super) fn acknowledge(&mut self, arrived: Notification, is_stored: bool) {
         if self.acknowledged.len() < WAKE_CLIENTS_MAX {
-            self.acknowledged.push(arrived);
+            self.acknowledged.push((arrived, is_stored));
         }
     }
 

@@ -14,6 +14,7 @@ mod credentials;
 mod dial;
 mod fcm;
 mod hosts;
+mod lane;
 mod news;
 mod push;
 mod seal;

@@ -6,7 +6,7 @@ use concordat_proto::{
     ordering::v1::GroupSubmission,
     push::topic,
 };
-use group_log::{ClientId, GroupId, flags::Flags};
+use group_log::{ClientId, GroupId, flags::Flags, person::person_of};
 use tokio::time::Instant;
 
 use super::Wakeups;
@@ -40,7 +40,7 @@ impl News {
             };
         let is_for_members = notifies(submission.content.as_ref());
         let welcomed = in_commit.iter().chain(&submission.recipients);
-        let welcomed = welcomed.filter(|to| to.client_id != submission.author);
+        let welcomed = welcomed.filter(|to| person_of(&to.client_id) != person_of(&submission.author));
         // Copies, so that the submission is not kept.
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         Some(Self {

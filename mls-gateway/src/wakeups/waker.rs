@@ -12,18 +12,16 @@ use concordat_proto::ordering::v1::{
     command::Command as Kind,
 };
 use concordat_proto::push::{Notification, topic};
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future::join_all, stream};
 use group_log::{ClientId, GroupId, fork::Mode, membership::refuted_clients};
 use lru::LruCache;
 use service_kit::{clock::ticker, tls::TlsError};
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     WakeupParts, Wakeups,
     agenda::Due,
+    lane::Lane,
     push::{Push, Woken},
 };
 use crate::{
@@ -31,9 +29,9 @@ use crate::{
     delivery::Delivery,
     error::GatewayError,
     limits::{
-        ACKNOWLEDGE_WAIT, ALONE_AGAIN, ALONE_REMEMBERED, DIRECTORY_SHARD, OVERDUE_INTERVAL, POSTS_AT_ONCE,
-        SLEEPERS_MAX, STOPPING_PAUSE, TAKEN_AT_ONCE, WAKE_CLIENTS_MAX, WAKE_GROUPS_AT_ONCE, WAKE_PAUSE,
-        WAKE_RETRY, WAKE_TICK, WAKE_TOPICS_MAX, WAKEUPS_TAKEN_MAX,
+        ACKNOWLEDGE_WAIT, ALONE_AGAIN, ALONE_REMEMBERED, DIRECTORY_SHARD, OVERDUE_INTERVAL, SLEEPERS_MAX,
+        STOPPING_PAUSE, WAKE_CLIENTS_MAX, WAKE_GROUPS_AT_ONCE, WAKE_PAUSE, WAKE_RETRY, WAKE_TICK,
+        WAKE_TOPICS_MAX, WAKEUPS_TAKEN_MAX,
     },
     metrics,
 };
@@ -43,12 +41,13 @@ pub(crate) struct Waker {
     delivery: Arc<Delivery>,
     wakeups: Arc<Wakeups>,
     push: Arc<Push>,
-    /// Takes that are being posted.
-    room: Arc<Semaphore>,
+    lanes: [Arc<Lane>; 3],
     /// Clients that were woken without a quorum, with the topics and times.
     woken_alone: LruCache<Bytes, Vec<(Bytes, Instant)>>,
     /// Clients that have come, of which the cluster could not be told.
     untold: HashMap<Bytes, Instant>,
+    /// The same for notifications that have arrived.
+    unacknowledged: BTreeSet<Notification>,
 }
 
 impl Waker {
@@ -59,8 +58,16 @@ impl Waker {
     ) -> Result<Self, TlsError> {
         let push = Arc::new(Push::new(parts, delivery.rng.fork(), Arc::clone(&delivery.clock))?);
         let remembered = const { NonZeroUsize::new(ALONE_REMEMBERED).expect("the bound is not zero") };
-        let (room, woken_alone) = (Arc::new(Semaphore::new(TAKEN_AT_ONCE)), LruCache::new(remembered));
-        Ok(Self { delivery, wakeups, push, room, woken_alone, untold: HashMap::new() })
+        let (lanes, woken_alone) = (Lane::all(), LruCache::new(remembered));
+        Ok(Self {
+            delivery,
+            wakeups,
+            push,
+            lanes,
+            woken_alone,
+            unacknowledged: BTreeSet::new(),
+            untold: HashMap::new(),
+        })
     }
 
     /// Runs until the gateway stops, and then does what is left.
@@ -82,6 +89,10 @@ impl Waker {
                 self.look_at_branches();
                 let untold = std::mem::take(&mut self.untold).into_iter().collect();
                 self.take_back(untold).await;
+                let late = Vec::from_iter(self.unacknowledged.iter().take(SLEEPERS_MAX).cloned());
+                if !late.is_empty() && store_arrivals(&self.delivery, late.clone()).await {
+                    late.iter().for_each(|stored| _ = self.unacknowledged.remove(stored));
+                }
             }
             // Asking for overdue wake-ups costs a call.
             let asks = is_time && (!is_site || asked.elapsed() >= crate::limits::SITE_POLL_INTERVAL);
@@ -114,7 +125,11 @@ impl Waker {
     /// Does what is due, and what others have not done if `with_overdue`. False if there was nothing.
     async fn look(&mut self, with_overdue: bool) -> bool {
         let Due { groups, clients, came, acknowledged } = self.wakeups.agenda.lock().take(Instant::now());
-        for Notification { client, topic } in acknowledged {
+        for (arrived, is_stored) in acknowledged {
+            if !is_stored && self.unacknowledged.len() < WAKE_CLIENTS_MAX {
+                self.unacknowledged.insert(arrived.clone());
+            }
+            let Notification { client, topic } = arrived;
             if let Some(woken) = self.woken_alone.get_mut(&client) {
                 woken.retain(|(of, _)| !topic.is_empty() && *of != topic);
             }
@@ -219,7 +234,7 @@ impl Waker {
             let taker = Bytes::copy_from_slice(&self.delivery.rng.bytes::<16>());
             let take = TakeWakeups { taker: taker.clone(), client_ids, others, topics, other_topics };
             match order(&self.delivery, Kind::TakeWakeups(take)).await {
-                Ok(Final::WakeupsTaken(taken)) => self.post(Some(taker), taken.clients).await,
+                Ok(Final::WakeupsTaken(taken)) => self.post(Some(taker), taken.clients),
                 Err(error) if error.is_unreached() => self.wake_alone(own).await,
                 // If it was done without our hearing of it, it is overdue before long.
                 Ok(_) | Err(_) => self.later(&own),
@@ -244,20 +259,26 @@ impl Waker {
             let subscriptions = wakeups.into_iter().filter_map(|wakeup| wakeup.subscription).collect();
             found.push(ClientWakeups { client_id, subscriptions, topic });
         }
-        self.post(None, found).await;
+        self.post(None, found);
     }
 
     /// Posts to clients that were taken, and says so when that is done. Others are looked after meanwhile.
-    async fn post(&self, taker: Option<Bytes>, clients: Vec<ClientWakeups>) {
-        if clients.is_empty() {
-            return;
+    fn post(&self, taker: Option<Bytes>, mut clients: Vec<ClientWakeups>) {
+        for (index, lane) in self.lanes.iter().enumerate() {
+            let part: Vec<_> = clients.extract_if(.., |client| Lane::of(client) == index).collect();
+            if !part.is_empty() {
+                self.post_in(Arc::clone(lane), taker.clone(), part);
+            }
         }
-        let Ok(room) = Arc::clone(&self.room).acquire_owned().await else { return };
+    }
+
+    fn post_in(&self, lane: Arc<Lane>, taker: Option<Bytes>, clients: Vec<ClientWakeups>) {
         let (delivery, push, hold) =
             (Arc::clone(&self.delivery), Arc::clone(&self.push), self.delivery.drain.hold());
         tokio::spawn(async move {
-            let posting = stream::iter(clients).map(|client| push.wake(client));
-            let done: Vec<Woken> = posting.buffer_unordered(POSTS_AT_ONCE).collect().await;
+            let posted = join_all(clients.into_iter().map(|client| lane.run(|| push.wake(client)))).await;
+            posted.iter().filter(|of| of.is_none()).for_each(|_| metrics::wakeup("deferred"));
+            let done: Vec<Woken> = posted.into_iter().flatten().collect();
             let (woken, woken_topics) =
                 Notification::unzip(done.iter().filter(|of| of.is_told).map(|of| of.news.clone()));
             if let Some(taker) = taker.filter(|_| !woken.is_empty()) {
@@ -272,7 +293,7 @@ impl Waker {
                     let _ = order(&delivery, Kind::ForgetWakeup(forget)).await;
                 }
             }
-            drop((room, hold));
+            drop(hold);
         });
     }
 }
@@ -280,11 +301,15 @@ impl Waker {
 /// A notification has arrived. Its reader waits for this before it reads the group, so each message is either read or notifies again.
 pub(crate) async fn acknowledge(delivery: &Delivery, arrived: Notification) {
     let Some(wakeups) = &delivery.wakeups else { return };
-    wakeups.agenda.lock().acknowledge(arrived.clone());
-    let (came, came_topics) = Notification::unzip([arrived]);
-    let note = NoteWakeups { came, came_topics, ..NoteWakeups::default() };
     // Without a quorum the reader still has to show its message.
-    let _ = timeout(ACKNOWLEDGE_WAIT, order(delivery, Kind::NoteWakeups(note))).await;
+    let is_stored = store_arrivals(delivery, vec![arrived.clone()]).await;
+    wakeups.agenda.lock().acknowledge(arrived, is_stored);
+}
+
+async fn store_arrivals(delivery: &Delivery, arrived: Vec<Notification>) -> bool {
+    let (came, came_topics) = Notification::unzip(arrived);
+    let note = NoteWakeups { came, came_topics, ..NoteWakeups::default() };
+    matches!(timeout(ACKNOWLEDGE_WAIT, order(delivery, Kind::NoteWakeups(note))).await, Ok(Ok(_)))
 }
 
 /// Brings a command to the directory.

@@ -7,8 +7,8 @@ use zeroize::Zeroizing;
 
 use crate::open::lock;
 
-/// Threads that one client's callback may block.
-const CALLS_AT_ONCE: usize = 4;
+/// Threads that one client's callback may block. A call that never returns keeps its thread.
+const CALLS_AT_ONCE: usize = 64;
 
 /// Why a `TokenSource` has no token. The client then behaves as if it were offline, and asks again.
 #[derive(Debug, thiserror::Error, uniffi::Error)]
@@ -31,7 +31,7 @@ impl From<uniffi::UnexpectedUniFFICallbackError> for TokenError {
 #[uniffi::export(with_foreign)]
 pub trait TokenSource: Send + Sync {
     /// Returns a valid token (JWT). It is called before every call to the gateway, so keep a token until shortly before it expires. It runs
-    /// on threads of the library, and may block.
+    /// on threads of the library, and may block, with a timeout.
     fn token(&self) -> Result<String, TokenError>;
 }
 

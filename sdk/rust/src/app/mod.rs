@@ -373,6 +373,17 @@ impl App {
     /// Processes the waiting invitations and reads all groups to their end, as an app does after a push notification. A group that fails does
     /// not hold up the others.
     pub async fn sync(&self) -> Result<(), Error> {
+        let interruptions = self.client().interruptions();
+        match Box::pin(self.sync_once()).await {
+            // A change of network has cut one of its streams.
+            Err(error) if error.is_temporary && interruptions.has_changed().unwrap_or(false) => {
+                Box::pin(self.sync_once()).await
+            }
+            synced => synced,
+        }
+    }
+
+    async fn sync_once(&self) -> Result<(), Error> {
         self.client().inbox().sync().await?;
         let logged = self.client().group_ids()?;
         let current = self.client().catch_up_together().await?;

@@ -78,7 +78,11 @@ async fn read_once(options: &Connect, push: &str) -> Result<PushNotification, Er
     let read = async {
         let app = App::new(client.clone(), Remote::on(line), options.settings.clone())?;
         let context = client.context(Retries::Never);
-        let groups = context.preview(&context.open_push(push)?).await?;
+        let is_unaccepted = |id: &GroupId| {
+            let group = app.handle(id.into());
+            group.is_unaccepted() && !(group.continues_accepted_conversation() && group.accept().is_ok())
+        };
+        let groups = context.preview(&context.open_push(push)?, &is_unaccepted).await?;
         let found = groups.iter().filter_map(|group| app.notification_of(group).transpose());
         let newest = found.collect::<Result<Vec<_>, _>>()?.into_iter().max_by_key(|(time, _)| *time);
         Ok(newest.map_or_else(|| PushNotification::fixed(PushKind::Nothing), |(_, shown)| shown))
@@ -95,9 +99,6 @@ impl App {
     /// What one group has to show, and since when.
     fn notification_of(&self, id: &GroupId) -> Result<Option<(u64, PushNotification)>, Error> {
         let (group, record) = (self.handle(id.into()), self.client().record(id)?);
-        if group.is_unaccepted() && group.continues_accepted_conversation() {
-            group.accept()?;
-        }
         let newest = self.newest_unread(&group.id)?;
         if newest.is_none() && !record.unconfirmed {
             return Ok(None);

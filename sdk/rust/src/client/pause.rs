@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use super::Client;
 use crate::runtime::timeout;
 #[cfg(not(target_family = "wasm"))]
@@ -19,6 +21,11 @@ impl Client {
         *self.inner.is_paused.borrow()
     }
 
+    /// Changes when the client pauses, resumes or changes its network.
+    pub(crate) fn interruptions(&self) -> watch::Receiver<bool> {
+        self.inner.is_paused.subscribe()
+    }
+
     /// Ends every wait for a retry.
     pub(crate) fn retry_now(&self) {
         self.inner.is_paused.send_modify(|_| ());
@@ -26,12 +33,12 @@ impl Client {
 
     /// Sleeps before a retry. Returns whether that was cut short, because the client has paused, resumed or changed its network.
     pub(super) async fn sleep_before_retry(&self, pause: Duration) -> bool {
-        timeout(pause, self.inner.is_paused.subscribe().changed()).await.is_ok()
+        timeout(pause, self.interruptions().changed()).await.is_ok()
     }
 
     pub(super) async fn until_resumed(&self) {
         // The client itself keeps the sender.
-        _ = self.inner.is_paused.subscribe().wait_for(|is_paused| !is_paused).await;
+        _ = self.interruptions().wait_for(|is_paused| !is_paused).await;
     }
 }
 

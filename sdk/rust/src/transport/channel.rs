@@ -15,13 +15,14 @@ use super::switch::Switch;
 use crate::{limits::CALL_TIMEOUT, runtime::timeout};
 
 /// The calls that carry nothing which the client has encrypted or signed, and take nothing out of its inbox.
-const READS: [&str; 10] = [
+const READS: [&str; 11] = [
     "ChangeListen",
     "GetGroupInfo",
     "GetHead",
     "GetLogEnds",
     "GetRatchetTree",
     "Listen",
+    "ListOwnGroups",
     "ReadBranchEntries",
     "ReadEntries",
     "ReadRecords",

@@ -50,7 +50,13 @@ suspend fun Context.follow(client: Client, isVisible: Flow<Boolean>) = coroutine
     }
     networks.registerDefaultNetworkCallback(callback)
     try {
-        isVisible.collect { if (it) client.resume() else client.pause() }
+        isVisible.collect {
+            try {
+                if (it) client.resume() else client.pause()
+            } catch (error: ConcordatException) {
+                android.util.Log.w("chat", "The client stays paused", error)
+            }
+        }
     } finally {
         networks.unregisterNetworkCallback(callback)
     }

@@ -112,8 +112,9 @@ export class Host implements Core {
 
   async request(request: Request): Promise<unknown> {
     if (this.#closing) throw closedError()
+    const asked = this.#ask((number) => ({ type: "request", number, request }))
     if (request.type === "networkChanged") this.#calls.failAll(new ConcordatError("UNAVAILABLE", "the network has changed", {}, true))
-    return this.#ask((number) => ({ type: "request", number, request }))
+    return asked
   }
 
   close(): Promise<void> {

@@ -87,6 +87,16 @@ impl Account<'_> {
         Ok((joined, missing_cells))
     }
 
+    /// Applies the answers that the person has given to these invitations on other devices.
+    #[cfg(unix)]
+    pub(crate) async fn follow_answers(&self, groups: &[GroupId]) -> Result<(), Error> {
+        let listed = self.own_groups(Cells::Reachable).await?.groups;
+        for (group, own) in groups.iter().filter_map(|group| listed.get_key_value(group)) {
+            self.driver(group).follow_answer(own, Some(&self.client.record(group)?)).await?;
+        }
+        Ok(())
+    }
+
     async fn lost_groups(&self) -> Result<Vec<GroupId>, Error> {
         let listed = self.own_groups(Cells::All).await?.groups.into_iter();
         Ok(listed
