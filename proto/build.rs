@@ -2,7 +2,7 @@
 
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 12] = [
     "concordat/log/v1/log.proto",
     "concordat/ordering/v1/catalogue.proto",
     "concordat/ordering/v1/command.proto",
@@ -14,6 +14,7 @@ const FILES: [&str; 11] = [
     "concordat/raft/v1/raft.proto",
     "concordat/relay/v1/relay.proto",
     "concordat/mesh/v1/mesh.proto",
+    "concordat/files/v1/files.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -64,6 +64,7 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
     parts.pages = config.pages;
     parts.heartbeat = config.heartbeat;
     parts.wakeups = config.push.map(wakeups).transpose()?;
+    parts.files = config.files;
     parts.authenticator = secured.authenticator;
     parts.dimls = config.data_dir.as_ref().map(|data_dir| DimlsParts {
         bounds: config.mesh_bounds,

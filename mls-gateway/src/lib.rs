@@ -29,6 +29,7 @@ pub mod cli;
 pub mod demls;
 pub mod dimls;
 pub mod error;
+pub mod files;
 pub mod heartbeat;
 pub mod identity;
 pub mod limits;

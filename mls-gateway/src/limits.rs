@@ -523,8 +523,8 @@ pub(crate) const QUOTA_IN_FLIGHT_RETRY_AFTER: Duration = Duration::from_millis(2
 /// How long calls under way may take to end when the process stops.
 pub(crate) const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 10_000;
-/// What a client or another gateway may send ahead on one stream, in bytes.
-pub(crate) const CLIENT_STREAM_WINDOW: u32 = 1024 * 1024;
+/// What a client or another gateway may send ahead on one stream, in bytes. It is most of the memory that an upload needs.
+pub(crate) const CLIENT_STREAM_WINDOW: u32 = 512 * 1024;
 /// What may be sent ahead on all streams of one connection, in bytes. h2 ends a connection on which it holds more small frames than one for each 512
 /// bytes of this: it has to be enough for a request on every stream, from the first moment on.
 pub(crate) const CLIENT_CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;

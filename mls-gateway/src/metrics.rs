@@ -73,6 +73,13 @@ service_kit::metrics! {
     ID_SHARED = Gauge "concordat_gateway_id_shared", "1 while another process uses this gateway's id, else 0";
     DISK_FREE_BYTES = Gauge "concordat_gateway_disk_free_bytes", "Bytes free on the data directory's disk";
     STORAGE_USABLE = Gauge "concordat_gateway_storage_usable", "0 while the disk is full or writes fail, else 1";
+    ATTACHMENT_REQUESTS = Counter "concordat_gateway_attachment_requests_total", "Uploads and downloads of attachments, by result";
+    ATTACHMENT_STORED = Gauge "concordat_gateway_attachment_stored_bytes", "Size of the attachments in this gateway's folder or bucket";
+    ATTACHMENT_LIMIT = Gauge "concordat_gateway_attachment_limit_bytes", "Size at which the attachment store is full; NaN without a limit";
+    ATTACHMENT_BACKLOG_FILES = Gauge "concordat_gateway_attachment_backlog_files", "Sites: attachments that have not crossed the uplink yet";
+    ATTACHMENT_BACKLOG_BYTES = Gauge "concordat_gateway_attachment_backlog_bytes", "Sites: bytes of attachments that are left to send";
+    ATTACHMENT_BACKLOG_AGE = Gauge "concordat_gateway_attachment_backlog_age_seconds", "Sites: age of the oldest attachment that is left to send";
+    ATTACHMENTS_WANTED = Gauge "concordat_gateway_attachments_wanted", "Sites: attachments that readers have asked for and that have not arrived";
     WAKEUPS = Counter "concordat_gateway_wakeups_total", "Push notifications, by outcome (posted, gone, refused, \
         failed, deferred, not_ordered, dropped)";
 }
@@ -95,6 +102,9 @@ pub fn begin() {
     }
     for outcome in ["posted", "gone", "refused", "failed", "deferred", "not_ordered", "dropped"] {
         counter!(WAKEUPS, "outcome" => outcome).increment(0);
+    }
+    for result in ["OK", "STORE_FULL", "STORE_UNAVAILABLE"] {
+        counter!(ATTACHMENT_REQUESTS, "result" => result).increment(0);
     }
     for held in ["one", "two"] {
         counter!(BRANCH_ENTRIES, "copies" => held).increment(0);
@@ -156,10 +166,23 @@ pub(crate) fn status(status: &crate::demls::Snapshot) {
         gauge!(BACKLOG_DRAIN).set(site.backlog_drain_seconds.map_or(f64::NAN, |seconds| seconds as f64));
         gauge!(PENDING_ACCOUNT_CHANGES).set(site.pending_account_changes as f64);
         gauge!(PROVISIONAL_GROUPS).set(site.provisional_groups as f64);
+        gauge!(ATTACHMENT_BACKLOG_FILES).set(site.attachments.attachment_backlog_files as f64);
+        gauge!(ATTACHMENT_BACKLOG_BYTES).set(site.attachments.attachment_backlog_bytes as f64);
+        gauge!(ATTACHMENT_BACKLOG_AGE).set(site.attachments.attachment_backlog_age_seconds as f64);
+        gauge!(ATTACHMENTS_WANTED).set(site.attachments.attachments_wanted as f64);
         gauge!(LINE_UP).set(u8::from(site.line_up));
         gauge!(LEASE).set(site.lease_seconds as f64);
         gauge!(LEASE_REMAINING).set(site.lease_remaining_seconds as f64);
     }
+}
+
+pub(crate) fn attachment_request(result: &str) {
+    counter!(ATTACHMENT_REQUESTS, "result" => result.to_owned()).increment(1);
+}
+
+pub(crate) fn attachment_store(bytes: u64, limit: u64) {
+    gauge!(ATTACHMENT_STORED).set(bytes as f64);
+    gauge!(ATTACHMENT_LIMIT).set(if limit == u64::MAX { f64::NAN } else { limit as f64 });
 }
 
 pub(crate) fn ordering_time() -> Histogram {

@@ -114,9 +114,9 @@ pub(crate) fn watch_storage(
 }
 
 /// Bytes of a volume.
-struct Space {
-    free: u64,
-    total: u64,
+pub(crate) struct Space {
+    pub free: u64,
+    pub total: u64,
 }
 
 impl Space {
@@ -125,7 +125,7 @@ impl Space {
         self.free < (4 * RESERVE_BYTES).min(self.total / 4)
     }
 
-    fn of(directory: &std::path::Path) -> io::Result<Self> {
+    pub(crate) fn of(directory: &std::path::Path) -> io::Result<Self> {
         let stat = rustix::fs::statvfs(directory)?;
         let [free, total] = [stat.f_bavail, stat.f_blocks].map(|blocks| blocks.saturating_mul(stat.f_frsize));
         Ok(Self { free, total })

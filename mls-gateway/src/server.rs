@@ -34,6 +34,7 @@ use crate::{
     dimls::{DimlsApi, DimlsParts, DimlsStartError, Exchange},
     directory::{Directory, SiteDirectory},
     fanout::Fanout,
+    files::{Files, FilesConfig, FilesLayer},
     grpc,
     heartbeat::HeartbeatLayer,
     identity::{Authenticator, Devices, KeyRefreshLayer, Restrictions, TrustMetadata},
@@ -72,6 +73,8 @@ pub enum StartError {
     Metrics(#[from] RecorderError),
     #[error("cannot send push notifications: {0}")]
     Wakeups(#[from] TlsError),
+    #[error("cannot open the attachment store: {0}")]
+    Files(io::Error),
     #[error("the reflection service could not be built: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
@@ -111,6 +114,8 @@ pub struct Parts {
     pub heartbeat: Duration,
     /// What it wakes devices with, if it does.
     pub wakeups: Option<WakeupParts>,
+    /// How it serves attachments, if it does.
+    pub files: Option<FilesConfig>,
     /// Makes it a site, which may be away from its cluster for so long. Needs `demls`.
     pub away: Option<Duration>,
     /// For a site's warnings.
@@ -173,6 +178,7 @@ impl Parts {
             pages: Pages::default(),
             heartbeat: HeartbeatLayer::default().0,
             wakeups: None,
+            files: None,
             away: None,
             certificate_expiry: None,
             keeps_outdated_copies: false,
@@ -187,6 +193,7 @@ pub struct Gateway {
     drain: Drain,
     readiness: Readiness,
     api: Api,
+    files: Option<Arc<Files>>,
     _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
@@ -350,10 +357,21 @@ impl Gateway {
             tasks.push(spawn(Arc::clone(&delivery).confirm_groups()));
             tasks.push(spawn(Arc::clone(&delivery).hold_invitations()));
         }
+        let files = parts.files.map(|config| Files::start(&config, Arc::clone(&delivery)));
+        let (files, serving_files) = files.transpose().map_err(StartError::Files)?.unzip();
+        tasks.extend(serving_files);
         let api = Api { delivery, listeners: Arc::default() };
         let (address, admin_address) =
             (parts.incoming.local_addr(), parts.admin.as_ref().map(Incoming::local_addr));
-        tasks.push(serve(parts.incoming, api.clone(), dimls, front, admission, drain.clone())?);
+        tasks.push(serve(
+            parts.incoming,
+            api.clone(),
+            dimls,
+            files.clone(),
+            front,
+            admission,
+            drain.clone(),
+        )?);
         if let Some(admin) = parts.admin {
             let (readiness, drain) = (readiness.clone(), drain.clone());
             tasks.push(spawn(async move {
@@ -367,7 +385,7 @@ impl Gateway {
                 );
             }));
         }
-        Ok(Self { address, admin_address, drain, readiness, api, _tasks: tasks })
+        Ok(Self { address, admin_address, drain, readiness, api, files, _tasks: tasks })
     }
 
     /// Where clients connect.
@@ -395,6 +413,11 @@ impl Gateway {
         let board = &self.api.cluster.board;
         let leads = |shard| board.leader(shard).is_some_and(|leader| leader == address);
         board.shards().into_iter().any(leads) && !board.is_silent(address)
+    }
+
+    /// Its attachments, if it serves any.
+    pub fn files(&self) -> Option<Arc<Files>> {
+        self.files.clone()
     }
 
     /// Its DeMLS groups, if it serves any.
@@ -442,6 +465,7 @@ fn serve(
     incoming: Incoming,
     api: Api,
     dimls: DimlsApi,
+    files: Option<Arc<Files>>,
     front: Front,
     admission: Admission,
     drain: Drain,
@@ -467,6 +491,7 @@ fn serve(
             // gRPC-Web also comes over HTTP/1.1.
             .accept_http1(true)
             .layer(front.cors)
+            .layer(FilesLayer { files, admission: admission.clone() })
             .layer(GrpcWebLayer::new())
             .layer(front.heartbeat)
             .layer(front.key_refresh)

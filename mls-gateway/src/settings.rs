@@ -1,5 +1,6 @@
 //! The settings of a gateway: defaults < TOML file < environment < flags.
 
+mod files;
 mod push;
 
 use std::{path::PathBuf, time::Duration};
@@ -16,6 +17,7 @@ use service_kit::{
 pub use self::push::PushConfig;
 use crate::{
     dimls::{Bounds, PEERS_MAX, STREAM_BYTES_MAX, TOTAL_BYTES_MAX},
+    files::FilesConfig,
     heartbeat::HEARTBEAT_SECONDS,
     identity::CLIENT_CLAIM,
     limits::{AWAY_DAYS_MAX, RELAY_PEERS_MAX},
@@ -181,6 +183,39 @@ service_kit::settings! {
         /// The FCM server. Defaults to `https://fcm.googleapis.com`.
         #[arg(long, env = "CONCORDAT_FCM_URL", value_name = "URL")]
         pub fcm_url: Option<String>,
+        /// Directory for attachments, or with a bucket for unfinished uploads. Gateways cannot share one.
+        /// Defaults to `attachments` in --data-dir. A gateway with neither a directory nor a bucket uses the
+        /// stores of other gateways.
+        #[arg(long, env = "CONCORDAT_ATTACHMENT_DIR", value_name = "DIR")]
+        pub attachment_dir: Option<PathBuf>,
+        /// S3 bucket for attachments, shared by the gateways of a region. Credentials come from
+        /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from the role of a pod.
+        #[arg(long, env = "CONCORDAT_ATTACHMENT_S3_BUCKET", value_name = "NAME")]
+        pub attachment_s3_bucket: Option<String>,
+        /// URL of the S3-compatible server. Defaults to Amazon S3.
+        #[arg(long, env = "CONCORDAT_ATTACHMENT_S3_ENDPOINT", value_name = "URL")]
+        pub attachment_s3_endpoint: Option<String>,
+        /// Region of the bucket, as its server names it. Defaults to AWS_REGION, or us-east-1.
+        #[arg(long, env = "CONCORDAT_ATTACHMENT_S3_REGION", value_name = "NAME")]
+        pub attachment_s3_region: Option<String>,
+        /// CA certificates for connections to the S3 server (PEM). Defaults to the system's trust store.
+        #[arg(long, env = "CONCORDAT_ATTACHMENT_S3_CA", value_name = "FILE")]
+        pub attachment_s3_ca: Option<PathBuf>,
+        /// Time after which an attachment is deleted [default: 7776000, which is 90 days].
+        #[arg(long, env = "CONCORDAT_ATTACHMENT_RETAIN_SECONDS", value_name = "SECONDS")]
+        pub attachment_retain_seconds: Option<u64>,
+        /// Maximum total size of the stored attachments; 0 disables attachments at this gateway. Defaults to
+        /// half of the directory's volume, and to no limit for a bucket.
+        #[arg(long, env = "CONCORDAT_ATTACHMENT_STORE_BYTES", value_name = "BYTES")]
+        pub attachment_store_bytes: Option<u64>,
+        /// Maximum total size of one person's attachments in the store. Defaults to 1 GiB, or a quarter of
+        /// the store if that is less.
+        #[arg(long, env = "CONCORDAT_ATTACHMENT_PERSON_BYTES", value_name = "BYTES")]
+        pub attachment_person_bytes: Option<u64>,
+        /// Maximum bytes of attachments per second that one person may upload, and download, at this gateway
+        /// [default: 8388608].
+        #[arg(long, env = "CONCORDAT_ATTACHMENT_PERSON_RATE", value_name = "BYTES")]
+        pub attachment_person_rate: Option<u64>,
         /// Maximum entries per second that one client may submit at this gateway [default: 5000].
         #[arg(long, env = "CONCORDAT_QUOTA_CLIENT_ENTRIES", value_name = "NUMBER")]
         pub quota_client_entries: Option<u64>,
@@ -255,6 +290,8 @@ pub struct Config {
     pub heartbeat: Duration,
     /// How devices are woken, if they are.
     pub push: Option<PushConfig>,
+    /// How attachments are served, if they are.
+    pub files: Option<FilesConfig>,
 }
 
 impl Settings {
@@ -313,6 +350,7 @@ impl Settings {
         let tls = self.tls()?;
         let quotas = self.quotas()?;
         let push = self.push()?;
+        let files = self.files()?;
         let clients = ClientArgs {
             client_tls_cert: self.client_tls_cert,
             client_tls_key: self.client_tls_key,
@@ -412,6 +450,7 @@ impl Settings {
             pages,
             heartbeat: Duration::from_secs(self.heartbeat_seconds.unwrap_or(HEARTBEAT_SECONDS).into()),
             push,
+            files,
         })
     }
 }
@@ -447,6 +486,10 @@ mod tests {
             ("vapid_contact", |s| s.vapid_key = Some("key.pem".into())),
             ("apns_key_id", |s| s.apns_key = Some("key.p8".into())),
             ("apns_key", |s| s.apns_topic = Some("com.example.chat".into())),
+            ("attachment_s3_bucket", |s| s.attachment_s3_bucket = Some("s3://files".into())),
+            ("attachment_s3_bucket", |s| s.attachment_s3_region = Some("eu".into())),
+            ("attachment_s3_endpoint", |s| s.attachment_s3_endpoint = Some("s3.example".into())),
+            ("attachment_person_rate", |s| s.attachment_person_rate = Some(0)),
             ("fcm_url", |s| s.fcm_url = Some("http://fcm.example".into())),
         ];
         for (key, spoil) in wrong {

@@ -13,7 +13,10 @@ use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, header, uri:
 use tower::{Layer, Service};
 use tower_http::cors::{AllowOrigin, CorsLayer, ResponseFuture};
 
-use crate::identity::{CLIENT_KEY, DEVICE_KEY};
+use crate::{
+    files::{GROUP_KEY, REASON_KEY},
+    identity::{CLIENT_KEY, DEVICE_KEY},
+};
 
 /// How long a browser remembers what it may do.
 const REMEMBERED: Duration = Duration::from_secs(3600);
@@ -84,13 +87,14 @@ pub(crate) fn cors(pages: Pages) -> BrowserCorsLayer {
         header::AUTHORIZATION,
         named(CLIENT_KEY),
         named(DEVICE_KEY),
+        named(GROUP_KEY),
         named("grpc-timeout"),
         named("x-grpc-web"),
     ];
-    let told = ["grpc-status", "grpc-message", "grpc-status-details-bin"];
+    let told = ["grpc-status", "grpc-message", "grpc-status-details-bin", REASON_KEY, "retry-after"];
     let layer = CorsLayer::new()
         .allow_origin(origins)
-        .allow_methods([Method::POST])
+        .allow_methods([Method::POST, Method::GET, Method::PUT])
         .allow_headers(
             asked.into_iter().chain([header::USER_AGENT, named("x-user-agent")]).collect::<Vec<_>>(),
         )

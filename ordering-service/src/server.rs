@@ -252,6 +252,7 @@ impl Running {
             .max_decoding_message_size(limits::NAME_BYTES);
         let probe = InterceptedService::new(probe, gateways.clone());
         let gateways = of_own_cluster(node.clone(), gateways);
+        let files = InterceptedService::new(crate::api::files::service(node.stop.clone()), gateways.clone());
         let admin =
             AdminServer::new(AdminApi::new(node)).max_decoding_message_size(limits::API_REQUEST_BYTES);
         let Split { ordinary, thin, accepting } = thin_line::split(listeners.api);
@@ -262,6 +263,7 @@ impl Running {
             .http2_keepalive_timeout(Some(limits::SITE_KEEPALIVE_TIMEOUT))
             .layer(MapRequestLayer::new(prefix_first))
             .add_service(InterceptedService::new(ordering.clone(), gateways.clone()))
+            .add_service(files.clone())
             .serve_with_incoming_shutdown(thin, end.clone().cancelled_owned());
         self.tasks.spawn(async move { log_end("sites", serving.await) });
         let router = grpc(&ordinary)
@@ -269,6 +271,7 @@ impl Running {
             .add_service(health)
             .add_service(InterceptedService::new(ordering, gateways))
             .add_service(probe)
+            .add_service(files)
             .add_service(InterceptedService::new(admin, operators));
         let router = match reflection() {
             Ok(reflection) => router.add_service(reflection),

@@ -61,3 +61,10 @@ pub mod mesh {
         tonic::include_proto!("concordat.mesh.v1");
     }
 }
+
+/// `concordat.files.v1`: attachments between gateways.
+pub mod files {
+    pub mod v1 {
+        tonic::include_proto!("concordat.files.v1");
+    }
+}

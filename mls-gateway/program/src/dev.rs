@@ -64,9 +64,12 @@ impl Dev {
         let mut parts = Parts::new(cluster.api_addresses(), incoming, network.clone(), Randomness::from_os());
         parts.demls = Some(DemlsParts::new(folder.path().join("gateway")));
         parts.dimls = Some(DimlsParts::new(folder.path().join("dimls")));
+        parts.files = Some(attachments::config(folder.path().join("attachments")));
         parts.pages = Pages::OfLoopback;
         let gateway = Gateway::start(parts)?;
         gateway.ready().await;
+        let files = gateway.files().context("the gateway has no attachment store")?;
+        attachments::import_earlier(&files, &folder.path().join("attachments")).await?;
         let stage = Stage {
             sites,
             nodes: cluster.nodes().iter().map(|running| running.node().clone()).collect(),
@@ -75,7 +78,7 @@ impl Dev {
             folder: folder.path().to_owned(),
             file: self.page_file.unwrap_or_else(|| page::BUILT.into()),
         };
-        let page = Page::start(page_incoming, stage).context("cannot make the folder for attachments")?;
+        let page = Page::start(page_incoming, stage, attachments::router(files));
         println!("{}", greeting(&gateway, &cluster, &folder, &page));
         let told = until_told_to_stop(&gateway).await;
         page.stop().await;

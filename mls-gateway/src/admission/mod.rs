@@ -13,8 +13,8 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures::future::{Either, Ready, ready};
-use http::{Request, Response};
+use futures::future::{BoxFuture, Either, Ready, ready};
+use http::{HeaderMap, Request, Response};
 use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::{Layer, Service};
 
@@ -45,10 +45,22 @@ impl Admission {
         Self { authenticator, meter }
     }
 
-    fn authenticate(&self, request: &mut Request<Body>) -> Result<Principal, GatewayError> {
+    /// See [`Authenticator::refresh`].
+    pub(crate) fn refresh(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
+        self.authenticator.refresh(headers)
+    }
+
+    pub(crate) fn authenticate(&self, request: &mut Request<Body>) -> Result<Principal, GatewayError> {
+        let is_authenticated = request.extensions_mut().remove().map(|connection: Connection| {
+            request.extensions_mut().insert(connection.peer);
+            connection.is_authenticated
+        });
         let metadata = MetadataMap::from_headers(std::mem::take(request.headers_mut()));
         let principal = self.authenticator.authenticate(Caller::of(&metadata, request.extensions()));
         *request.headers_mut() = metadata.into_headers();
+        if let Some(is_authenticated) = is_authenticated.filter(|_| principal.is_ok()) {
+            is_authenticated.store(true, Ordering::Relaxed);
+        }
         principal.inspect_err(|error| {
             metrics::refusal(match error {
                 GatewayError::Denied(_) | GatewayError::Removed { .. } => "denied",
@@ -91,17 +103,10 @@ where
             let request = request.map(messages::anonymous);
             return Either::Left(Answering::new(self.inner.call(request), None));
         };
-        let is_authenticated = request.extensions_mut().remove().map(|connection: Connection| {
-            request.extensions_mut().insert(connection.peer);
-            connection.is_authenticated
-        });
         let principal = match self.admission.authenticate(&mut request) {
             Ok(principal) => principal,
             Err(error) => return Either::Right(ready(Ok(Status::from(error).into_http()))),
         };
-        if let Some(is_authenticated) = is_authenticated {
-            is_authenticated.store(true, Ordering::Relaxed);
-        }
         request.extensions_mut().insert(principal.clone());
         let (refuse, refused) = call.is_streaming.then(refusals::channel).unzip();
         let account = Account { call, principal, meter: Arc::clone(&self.admission.meter), refuse };

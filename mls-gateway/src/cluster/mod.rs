@@ -36,7 +36,7 @@ use futures::{Stream, stream};
 use group_log::{GroupId, fork::GatewayId};
 pub(crate) use lists::MissingCells;
 pub(crate) use locate::{Locator, choose_shard};
-pub(crate) use pool::Pool;
+pub(crate) use pool::{FilesClient, Pool};
 pub(crate) use prefetch::Prefetched;
 pub(crate) use quorum::QuorumBoard;
 pub(crate) use read::{HeadAnswer, LogReader, Reader};
@@ -196,6 +196,11 @@ impl Cluster {
     /// The error for what needs a quorum that is not reached.
     pub(crate) fn no_quorum(&self) -> GatewayError {
         self.pool.cut_off_or(GatewayError::NoQuorum)
+    }
+
+    /// The nodes that pass on requests for attachments, with their addresses, the best first.
+    pub(crate) fn file_exchanges(&self) -> Vec<(String, FilesClient)> {
+        self.pool.by_preference().iter().map(|node| (node.address.clone(), node.files.clone())).collect()
     }
 
     /// The line, if this gateway is a site.

@@ -12,25 +12,31 @@ use crate::limits::{PART_BYTES_MAX, PART_BYTES_MIN, PART_ROUND_TRIPS, PART_TIME}
 
 /// A part takes its fraction of these, so that small parts share a round trip.
 const SHARES: usize = 1024;
+/// With this many bytes under way the line is busy, and it stays so for the time that the next part takes to begin.
+const BUSY_BYTES: usize = PART_BYTES_MIN / 2;
+const BUSY_GAP: Duration = Duration::from_millis(300);
 
 /// One direction of a line.
 pub(crate) struct Pacer {
     window: Mutex<Window>,
     /// First come, first served.
     shares: Semaphore,
+    /// The bytes under way, and when they last made the line busy.
+    load: Mutex<(usize, Option<Instant>)>,
 }
 
 /// The right to send one part. Dropping it without [`Turn::answered`] counts as a failure of the line.
 pub(crate) struct Turn<'p> {
     pacer: &'p Pacer,
     began: Instant,
+    load: usize,
     is_answered: bool,
     _shares: Option<SemaphorePermit<'p>>,
 }
 
 impl Pacer {
     pub(super) fn new() -> Self {
-        Self { window: Mutex::new(Window::NEW), shares: Semaphore::new(SHARES) }
+        Self { window: Mutex::new(Window::NEW), shares: Semaphore::new(SHARES), load: Mutex::default() }
     }
 
     /// The size of a part, in bytes.
@@ -47,12 +53,23 @@ impl Pacer {
     pub(crate) async fn turn(&self, bytes: usize) -> Turn<'_> {
         let shares = (bytes.saturating_mul(SHARES).div_ceil(self.window())).clamp(1, SHARES);
         let shares = self.shares.acquire_many(shares as u32).await.ok();
-        Turn { _shares: shares, pacer: self, began: Instant::now(), is_answered: false }
+        self.begin(shares, bytes.min(BUSY_BYTES))
     }
 
     /// For a part that goes ahead of those that wait.
     pub(crate) fn out_of_turn(&self) -> Turn<'_> {
-        Turn { _shares: None, pacer: self, began: Instant::now(), is_answered: false }
+        self.begin(None, BUSY_BYTES)
+    }
+
+    fn begin<'p>(&'p self, _shares: Option<SemaphorePermit<'p>>, load: usize) -> Turn<'p> {
+        self.load.lock().0 += load;
+        Turn { _shares, pacer: self, began: Instant::now(), load, is_answered: false }
+    }
+
+    /// Whether a commit or more than a few messages are under way. Attachments wait for that.
+    pub(crate) fn is_busy(&self) -> bool {
+        let (bytes, busy_at) = *self.load.lock();
+        bytes >= BUSY_BYTES || busy_at.is_some_and(|at| at.elapsed() < BUSY_GAP)
     }
 }
 
@@ -71,6 +88,11 @@ impl Turn<'_> {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
+        let (bytes, busy_at) = &mut *self.pacer.load.lock();
+        if *bytes >= BUSY_BYTES {
+            *busy_at = Some(Instant::now());
+        }
+        *bytes -= self.load;
         if !self.is_answered {
             // The line that comes back may be another, slower one.
             *self.pacer.window.lock() = Window::NEW;

@@ -10,7 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use concordat_proto::ordering::v1::{QuorumState, WatchQuorumRequest, ordering_client::OrderingClient};
+use concordat_proto::{
+    files::v1::file_exchange_client::FileExchangeClient,
+    ordering::v1::{QuorumState, WatchQuorumRequest, ordering_client::OrderingClient},
+};
 use group_log::fork::GatewayId;
 use parking_lot::Mutex;
 use service_kit::{channel::Channel, net::SharedNetwork, thin_line::ThinLine};
@@ -41,6 +44,9 @@ use crate::{
 /// A client of one node's ordering API, whose calls name this gateway's cluster.
 pub(crate) type NodeClient = OrderingClient<InterceptedService<Channel, NameCluster>>;
 
+/// The same for attachments.
+pub(crate) type FilesClient = FileExchangeClient<InterceptedService<Channel, NameCluster>>;
+
 /// A gateway that may hold branches: its id, and who else uses that.
 pub(super) type Watcher = (GatewayId, Arc<Clones>);
 
@@ -49,6 +55,7 @@ pub struct OrderingNode {
     pub address: String,
     /// For reads and streams; cheap to clone.
     pub client: NodeClient,
+    pub(super) files: FilesClient,
     pub(super) submissions: SubmitQueue,
     /// Submissions that the node brings to leaders which the gateway does not reach.
     pub(super) passed_on: SubmitQueue,
@@ -175,12 +182,11 @@ impl Pool {
                 return None;
             }
         };
-        let client = OrderingClient::with_interceptor(
-            channel.clone(),
-            NameCluster(Arc::clone(&self.binding), Arc::clone(&self.board)),
-        )
-        .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
+        let name = || NameCluster(Arc::clone(&self.binding), Arc::clone(&self.board));
+        let files = FileExchangeClient::with_interceptor(channel.clone(), name());
+        let client = OrderingClient::with_interceptor(channel.clone(), name())
+            .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
         let queue = |to| {
             SubmitQueue::start(
                 to,
@@ -203,7 +209,7 @@ impl Pool {
             interval_ms: if self.uplink.is_some() { SITE_QUORUM_INTERVAL.as_millis() as u32 } else { 0 },
         };
         let (address, _tasks) = (address.to_owned(), vec![submit_task, pass_on_task]);
-        Some((OrderingNode { address, client, submissions, passed_on, distance, _tasks }, watch))
+        Some((OrderingNode { address, client, files, submissions, passed_on, distance, _tasks }, watch))
     }
 
     /// Takes in which nodes the cluster has. Those that it does not have any more make room for them if there are too many.

@@ -11,8 +11,9 @@ use concordat_proto::{
 use group_log::{ClientId, GroupId};
 use tokio::time::timeout;
 
-use super::{Delivery, group_id};
+use super::{Delivery, Group, group_id};
 use crate::{
+    access::Freshness,
     cluster::{Final, choose_shard, modes::Mode},
     error::GatewayError,
     limits::{DIRECTORY_SHARD, FIRST_DATA_SHARD, READ_DEADLINE, SHARDS_MAX},
@@ -55,6 +56,22 @@ impl Delivery {
                 Err(GatewayError::bad_field("region", Vec::from_iter(regions).join(" or "), region))
             }
         }
+    }
+
+    /// The region of a group. Fails unless a device of the client's person is a member.
+    pub(crate) async fn region_for_member(
+        &self,
+        id: GroupId,
+        client: &ClientId,
+    ) -> Result<String, GatewayError> {
+        let group = self.open(id, client).await?;
+        group.require_person(self, client, Freshness::Current).await?;
+        let shard = match &group {
+            Group::Ordered(group) => self.cluster.locator.shard(&group.id).await?,
+            Group::Forkable(group) => group.copy.shard,
+        };
+        self.cluster.until_cells_are_known().await;
+        Ok(self.cluster.board.cells.region(shard).unwrap_or_else(|| MAIN_REGION.to_owned()))
     }
 
     /// The shard for a new group: the one whose tag its id has, or else one in this gateway's region.

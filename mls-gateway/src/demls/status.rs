@@ -56,6 +56,8 @@ pub(crate) struct SiteSnapshot {
     /// People in the site's copy of the directory, and those of them who use the site.
     pub known_people: usize,
     pub residents: usize,
+    #[serde(flatten)]
+    pub attachments: crate::files::Backlog,
     pub warnings: Vec<&'static str>,
 }
 
@@ -72,6 +74,12 @@ impl Status {
 
     pub(crate) fn json(&self) -> String {
         serde_json::to_string_pretty(&*self.latest.lock()).unwrap_or_default() + "\n"
+    }
+
+    /// The number of entries in the backlog, and the age of the oldest in seconds.
+    pub(crate) fn backlog(&self) -> (u64, u64) {
+        let latest = self.latest.lock();
+        (latest.backlog_entries, latest.backlog_age_seconds)
     }
 
     /// What a site sends with its reports and registrations.
@@ -136,6 +144,7 @@ pub(crate) async fn watch(
                 provisional_groups,
                 known_people: counts.people,
                 residents: counts.residents,
+                attachments: paths.relay.files().and_then(|files| files.backlog()).unwrap_or_default(),
                 backlog_drain_seconds: uplink
                     .outbound
                     .rate()

@@ -155,6 +155,20 @@ impl Restrictions {
         find(&self.by_person, client, look)
     }
 
+    /// A number that rises whenever this person's account is erased.
+    pub(crate) fn incarnation(&self, person: &Digest) -> u64 {
+        self.by_person.read().get(person).map_or(0, Restriction::incarnation)
+    }
+
+    /// The incarnation of everybody who was ever erased.
+    pub(crate) fn erased(&self) -> HashMap<Digest, u64> {
+        let all = self.by_person.read();
+        all.values()
+            .map(|of| (of.person, of.incarnation()))
+            .filter(|(_, incarnation)| *incarnation > 0)
+            .collect()
+    }
+
     /// Whether a device of this client's person was ever revoked.
     pub(crate) fn applies_to(&self, client: &ClientId) -> bool {
         let client = client.as_bytes();
@@ -206,7 +220,7 @@ impl Principal {
     }
 
     /// Completes when this device is shut out.
-    pub(super) async fn revoked(self) -> GatewayError {
+    pub(crate) async fn revoked(self) -> GatewayError {
         let Some(device) = &self.device else { return std::future::pending().await };
         let mut changes = device.restrictions.changed
             [usize::from(digest(person_of(self.client.as_bytes()))[0])]

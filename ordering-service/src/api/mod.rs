@@ -3,6 +3,7 @@
 mod accounts;
 pub(crate) mod admin;
 pub(crate) mod callers;
+pub(crate) mod files;
 pub(crate) mod find;
 pub(crate) mod ordering;
 pub(crate) mod peers;

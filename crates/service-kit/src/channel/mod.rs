@@ -29,7 +29,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use http::{Request, Response, StatusCode, header::CONTENT_TYPE};
+use http::{Method, Request, Response, StatusCode, header::CONTENT_TYPE};
 use tonic::{
     Status,
     body::Body,
@@ -107,7 +107,9 @@ impl Service<Request<Body>> for Channel {
                     }
                     answer => {
                         replay.settle();
-                        return answer.map_err(|error| trouble.told(error)).and_then(of_grpc);
+                        let response = answer.map_err(|error| trouble.told(error))?;
+                        // Attachments use the same connection, with GET and PUT.
+                        return if head.method == Method::POST { of_grpc(response) } else { Ok(response) };
                     }
                 }
             }

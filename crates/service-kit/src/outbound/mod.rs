@@ -31,6 +31,9 @@ use crate::{
     tls::{TlsError, public_client},
 };
 
+/// Bounds the memory of a transfer whose other end is slow.
+const BUFFER_BYTES: usize = 128 * 1024;
+
 /// Speaks HTTP/1.1 and HTTP/2, over TLS 1.2 or 1.3 for `https` URLs. It follows no redirect and has no timeout of its own.
 #[derive(Debug, Clone)]
 pub struct HttpClient(Client<HttpsConnector<Dialer>, UnsyncBoxBody<Bytes, Infallible>>);
@@ -61,6 +64,7 @@ impl HttpClient {
             .wrap_connector(Dialer(network));
         let mut client = Client::builder(TokioExecutor::new());
         client.pool_timer(TokioTimer::new()).pool_max_idle_per_host(idle_max).http2_only(http2_only);
+        client.http1_max_buf_size(BUFFER_BYTES).http2_initial_stream_window_size(2 * BUFFER_BYTES as u32);
         Ok(Self(client.build(connector)))
     }
 

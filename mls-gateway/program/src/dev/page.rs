@@ -91,8 +91,7 @@ pub(super) async fn listen(network: &SharedNetwork, address: Option<&str>) -> an
 }
 
 impl Page {
-    pub(super) fn start(incoming: Incoming, stage: Stage) -> std::io::Result<Self> {
-        let attachments = super::attachments::router(stage.folder.join("attachments"))?;
+    pub(super) fn start(incoming: Incoming, stage: Stage, attachments: Router) -> Self {
         let address = format!("http://{}", incoming.local_addr());
         let group = hex::encode(Randomness::from_os().bytes::<16>());
         let shown = Arc::new(Shown {
@@ -116,7 +115,7 @@ impl Page {
                 tracing::warn!(%error, "the page cannot be served any more");
             }
         }));
-        Ok(Self { address, shown, served })
+        Self { address, shown, served }
     }
 
     pub(super) fn is_built(&self) -> bool {
@@ -201,6 +200,7 @@ async fn start_south(stage: &Stage) -> anyhow::Result<Gateway> {
         keeping: RetentionConfig::for_site(),
         ..DemlsParts::new(stage.folder.join("gateway-south"))
     });
+    parts.files = Some(super::attachments::config(stage.folder.join("attachments-south")));
     parts.away = Some(SOUTH_AWAY);
     parts.pages = Pages::OfLoopback;
     Ok(Gateway::start(parts)?)

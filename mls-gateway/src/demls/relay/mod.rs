@@ -16,6 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use concordat_proto::{
+    files::v1::{StoreRequest, StoreResponse},
     log::v1 as log,
     ordering::v1::{
         CheckSignatureKeysRequest, CheckSignatureKeysResponse, KeyVerdict, Outcome, SignatureKey,
@@ -57,6 +58,8 @@ pub struct Relay {
     cluster: watch::Receiver<Option<String>>,
     state: Mutex<State>,
     changed: watch::Sender<()>,
+    /// This gateway's attachments, which are set up after the relay.
+    pub(crate) files: std::sync::OnceLock<std::sync::Weak<crate::files::Files>>,
 }
 
 struct State {
@@ -73,7 +76,14 @@ impl Relay {
     pub fn new(own: GatewayId, is_site: bool, cluster: watch::Receiver<Option<String>>) -> Arc<Self> {
         let (neighbours, sites, same_site) = Default::default();
         let state = State { reach: Reach::new(own), neighbours, sites, same_site };
-        Arc::new(Self { own, is_site, cluster, state: Mutex::new(state), changed: watch::Sender::new(()) })
+        Arc::new(Self {
+            own,
+            is_site,
+            cluster,
+            state: Mutex::new(state),
+            changed: watch::Sender::new(()),
+            files: Default::default(),
+        })
     }
 
     /// Completes when somebody is reached or not reached any more, or reaches a quorum or none any more.
@@ -130,6 +140,19 @@ impl Relay {
         let (mut client, request) =
             (self.neighbour(Some(with))?, self.signed(pb::ShareResidentsRequest { people }));
         within(RELAY_REQUEST_TIMEOUT, client.share_residents(request)).await.map(drop)
+    }
+
+    pub(crate) fn files(&self) -> Option<Arc<crate::files::Files>> {
+        self.files.get()?.upgrade()
+    }
+
+    /// Finds or reads an attachment at another gateway of this site.
+    pub(crate) async fn ask_store(
+        &self,
+        of: GatewayId,
+        request: StoreRequest,
+    ) -> Result<StoreResponse, Status> {
+        within(RELAY_FORWARD_TIMEOUT, self.neighbour(Some(of))?.ask_store(self.signed(request))).await
     }
 
     /// Asks a gateway, through others if need be, to sequence an entry.

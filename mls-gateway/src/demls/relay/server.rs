@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, io, pin::Pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use concordat_proto::{
     convert,
+    files::v1::{StoreRequest, StoreResponse},
     log::v1 as log,
     ordering::v1::{CheckSignatureKeysRequest, CheckSignatureKeysResponse, Command, Outcome, command},
     relay::v1::{
@@ -287,6 +288,15 @@ impl RelayService for RelayApi {
         let verdicts = paths.cluster.reader.key_verdicts(keys).await?;
         let response = CheckSignatureKeysResponse { verdicts, ..Default::default() }.encode_to_vec().into();
         Ok(Response::new(pb::CheckKeysResponse { response }))
+    }
+
+    async fn ask_store(&self, request: Request<StoreRequest>) -> Result<Response<StoreResponse>, Status> {
+        let from = self.check(&request).inspect_err(refused)?;
+        let files = self.relay.files().filter(|_| self.relay.same_site().contains(&from));
+        let files = files.ok_or(GatewayError::NotYours(
+            "only linked gateways of the same site share attachments over the relay",
+        ))?;
+        Ok(Response::new(files.answer(request.into_inner()).await))
     }
 
     async fn share_residents(

@@ -1,0 +1,132 @@
+//! Attachments: encrypted files that clients upload and download by their SHA-256.
+//!
+//! Invariants: a file can be read only after all of it has matched its hash. Its first uploader owns it, and no later request changes its
+//! owner or its expiry. Only its region and sites write it to a disk. No message waits for a file.
+//!
+//! `http` authenticates, and `transfer` decides where a file goes or comes from. `store` keeps files in a `folder` or a `bucket`, `exchange`
+//! reaches the stores of other gateways, and `site` moves files over an uplink.
+
+mod backend;
+mod bucket;
+mod exchange;
+mod folder;
+mod http;
+mod ledger;
+mod parts;
+mod record;
+mod refusal;
+mod site;
+mod spool;
+mod store;
+mod sweep;
+mod throttle;
+mod transfer;
+
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use tokio_util::task::AbortOnDropHandle;
+
+pub use self::bucket::BucketConfig;
+pub(crate) use self::{
+    http::{FilesLayer, GROUP_KEY, REASON_KEY},
+    site::Backlog,
+};
+use self::{parts::Parts, site::Site, store::Store, throttle::Throttle};
+use crate::delivery::Delivery;
+
+/// The clients' limit, and the tag of AES-GCM.
+const FILE_BYTES_MAX: u64 = 32 * 1024 * 1024 + 16;
+/// What is read from or written to a disk at once.
+const CHUNK_BYTES: usize = 128 * 1024;
+/// What is sent to another gateway at once.
+const PART_BYTES_MAX: usize = 512 * 1024;
+/// A transfer that makes no progress for this long is ended.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+type Hash = [u8; 32];
+type Chunks = BoxStream<'static, io::Result<Bytes>>;
+
+/// Where a gateway stores attachments, and how many. Without a folder and a bucket it uses the stores of other gateways.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FilesConfig {
+    /// With a bucket, it holds only unfinished uploads.
+    pub folder: Option<PathBuf>,
+    pub bucket: Option<BucketConfig>,
+    pub lifetime: Duration,
+    /// By default half of a folder's volume, and no limit for a bucket.
+    pub store_bytes: Option<u64>,
+    /// By default 1 GiB, or a quarter of the store if that is less.
+    pub person_bytes: Option<u64>,
+    /// Bytes per second, for each direction.
+    pub person_rate: u64,
+}
+
+impl Default for FilesConfig {
+    fn default() -> Self {
+        Self {
+            folder: None,
+            bucket: None,
+            // The longest lease that nodes grant by default, so that a site finds what was sent while it was away.
+            lifetime: Duration::from_secs(90 * 24 * 3600),
+            store_bytes: None,
+            person_bytes: None,
+            person_rate: 8 * 1024 * 1024,
+        }
+    }
+}
+
+/// The attachments of one gateway.
+pub struct Files {
+    /// Names this gateway's store at the nodes.
+    id: Bytes,
+    delivery: Arc<Delivery>,
+    store: Option<Arc<Store>>,
+    parts: Parts,
+    site: Option<Site>,
+    throttle: Arc<Throttle>,
+    lanes: exchange::Lanes,
+}
+
+impl Files {
+    pub(crate) fn start(
+        config: &FilesConfig,
+        delivery: Arc<Delivery>,
+    ) -> io::Result<(Arc<Self>, AbortOnDropHandle<()>)> {
+        let store = Store::open(config, &delivery)?.map(Arc::new);
+        let registry = delivery.demls.clone();
+        let id = registry
+            .as_ref()
+            .map_or_else(|| delivery.rng.bytes(), |registry| registry.store().gateway_id().0);
+        let site = store.clone().zip(registry).filter(|_| delivery.cluster.uplink().is_some());
+        let files = Arc::new(Self {
+            id: id.to_vec().into(),
+            site: site.map(|(store, registry)| Site::open(store, registry)).transpose()?,
+            store,
+            parts: Parts::default(),
+            throttle: Arc::new(Throttle::new(config.person_rate)),
+            lanes: exchange::Lanes::default(),
+            delivery,
+        });
+        if let Some(registry) = &files.delivery.demls {
+            registry.paths().relay.files.get_or_init(|| Arc::downgrade(&files));
+        }
+        Ok((Arc::clone(&files), AbortOnDropHandle::new(tokio::spawn(files.run()))))
+    }
+
+    async fn run(self: Arc<Self>) {
+        let Some(store) = &self.store else { return };
+        let exchanging = async {
+            match &self.site {
+                Some(site) => site.run(&self).await,
+                None => self.offer_store().await,
+            }
+        };
+        tokio::join!(exchanging, store.keep_sweeping(), store.keep_erasing(), self.parts.keep_tidy(store));
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}

@@ -1,0 +1,152 @@
+//! Files that arrive from another gateway in parts. What has arrived survives a restart of either side.
+
+use std::{
+    collections::HashMap,
+    fs::{self, File},
+    io::{self, Seek, SeekFrom},
+    os::unix::fs::{FileExt, OpenOptionsExt},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use tempfile::TempPath;
+use tokio::time::sleep;
+
+use super::{
+    IDLE_TIMEOUT,
+    backend::Backend,
+    blocking,
+    folder::unless_missing,
+    ledger::Reservation,
+    record::{HEADER_BYTES, Record, key},
+    refusal::Refusal,
+    store::{State, Store},
+};
+
+/// Where the parts come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// A gateway whose client is waiting.
+    Gateway,
+    Site,
+    /// This site is fetching a copy, for which the owner's quota does not matter.
+    Cluster,
+}
+
+impl Source {
+    /// The folder of such files, and for how long one may get no part.
+    fn place(self) -> (&'static str, Duration) {
+        match self {
+            Self::Gateway => ("parts", 10 * IDLE_TIMEOUT),
+            Self::Site | Self::Cluster => ("uplink-parts", Duration::from_secs(7 * 24 * 3600)),
+        }
+    }
+}
+
+/// Locked while a part is written.
+type Unfinished = Arc<tokio::sync::Mutex<Option<Reservation>>>;
+
+#[derive(Default)]
+pub(super) struct Parts(Mutex<HashMap<String, Unfinished>>);
+
+impl Parts {
+    /// Appends `data` if the file has `offset` bytes, and stores the file once it is complete. Returns the bytes that it has now.
+    pub(super) async fn write(
+        &self,
+        store: &Store,
+        record: &Record,
+        source: Source,
+        offset: u64,
+        data: Bytes,
+    ) -> Result<u64, Refusal> {
+        if offset.saturating_add(data.len() as u64) > record.size {
+            return Err(Refusal::malformed("a part ends after its file"));
+        }
+        // With the owner in the name, nobody can spoil another person's upload.
+        let name =
+            format!("{}.{}.{}", key(source.place().0, &record.hash), hex::encode(record.owner), record.size);
+        let unfinished = Arc::clone(self.0.lock().entry(name.clone()).or_default());
+        let mut room = unfinished.lock().await;
+        if store.is_over(record) {
+            *room = None;
+            store.local.delete(&name).await?;
+            return Err(Refusal::deleted());
+        }
+        if room.is_none() {
+            if let State::Stored(_) = store.state(&record.hash).await? {
+                return Ok(record.size);
+            }
+            *room = Some(store.reserve(record, (source != Source::Cluster).then_some(record.owner)).await?);
+        }
+        let path = store.local.0.join(&name);
+        let appended = blocking(move || Ok((append(&path, offset, &data)?, path))).await;
+        let (received, path) = appended.inspect_err(|_| *room = None)?;
+        let Some(reservation) = room.take_if(|_| received >= record.size) else { return Ok(received) };
+        let (hash, spool) = (record.hash, store.spool());
+        let verified =
+            blocking(move || take_if_matching(&path, &hash, &spool)).await?.ok_or_else(Refusal::mismatch)?;
+        store.add(record, verified, reservation).await?;
+        store.local.delete(&name).await?;
+        Ok(record.size)
+    }
+
+    /// Deletes the files whose senders have given up.
+    pub(super) async fn keep_tidy(&self, store: &Store) {
+        loop {
+            if let Err(error) = self.tidy(store).await {
+                tracing::warn!(%error, "cannot delete unfinished attachments");
+            }
+            // Only entries in use or with a reservation stay.
+            self.0.lock().retain(|_, file| Arc::get_mut(file).is_none_or(|room| room.get_mut().is_some()));
+            sleep(IDLE_TIMEOUT).await;
+        }
+    }
+
+    async fn tidy(&self, store: &Store) -> io::Result<()> {
+        for (prefix, patience) in [Source::Gateway, Source::Site].map(Source::place) {
+            let mut listing = store.local.list(prefix);
+            while let Some(listed) = listing.try_next().await? {
+                let is_ours =
+                    listed.key.split(['/', '.']).nth(1).and_then(super::record::parse_hash).is_some();
+                if is_ours && store.age(listed.modified_ms) > patience {
+                    let unfinished = Arc::clone(self.0.lock().entry(listed.key.clone()).or_default());
+                    let mut room = unfinished.lock().await;
+                    store.local.delete(&listed.key).await?;
+                    *room = None;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn append(path: &Path, offset: u64, data: &[u8]) -> io::Result<u64> {
+    path.parent().map(fs::create_dir_all).transpose()?;
+    let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+    let received = file.metadata()?.len().saturating_sub(HEADER_BYTES);
+    if received != offset {
+        return Ok(received);
+    }
+    file.write_all_at(data, HEADER_BYTES + offset)?;
+    file.sync_data()?;
+    Ok(received + data.len() as u64)
+}
+
+/// Copies a complete file to the spool, or deletes it if it has another hash. The parts stay until it is stored, so that a failure of the
+/// store does not make them cross an uplink again.
+fn take_if_matching(path: &Path, hash: &[u8], spool: &Path) -> io::Result<Option<TempPath>> {
+    let (mut file, mut hasher) = (File::open(path)?, Sha256::new());
+    file.seek(SeekFrom::Start(HEADER_BYTES))?;
+    io::copy(&mut file, &mut hasher)?;
+    if hasher.finalize()[..] != *hash {
+        return unless_missing(fs::remove_file(path)).map(|_| None);
+    }
+    fs::create_dir_all(spool)?;
+    let copy = tempfile::NamedTempFile::new_in(spool)?.into_temp_path();
+    fs::copy(path, &copy).map(|_| Some(copy))
+}

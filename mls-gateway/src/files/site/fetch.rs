@@ -1,0 +1,203 @@
+//! The files that somebody at this site has asked for, until the site has a copy.
+
+use std::{collections::HashMap, io, num::NonZeroUsize, time::Duration};
+
+use bytes::Bytes;
+use group_log::account::Digest;
+use lru::LruCache;
+use parking_lot::Mutex;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{POLL_INTERVAL, Site, pace::Pace, retry_pause};
+use crate::files::{
+    Files, Hash,
+    backend::Backend,
+    parts::Source,
+    record::{key, parse_hash},
+    refusal::Refusal,
+    store::{State, Store},
+};
+
+const WANTED: &str = "wanted";
+const WANTED_MAX: usize = 4096;
+const PERSON_WANTED_MAX: usize = 256;
+/// A reader waits this long, which is enough on a fast line.
+const READER_WAIT: Duration = Duration::from_secs(2);
+/// For this long, readers get the cluster's last refusal without another request over the line.
+const REFUSAL_TTL: Duration = Duration::from_secs(10);
+/// A request is dropped after so many attempts without progress while the line was up. The reader can ask again.
+const FAILURES_MAX: u32 = 12;
+
+struct Want {
+    reader: Digest,
+    not_before: Instant,
+    failures: u32,
+    /// The site's other gateways leave the file to this one.
+    is_claimed: bool,
+    ended: CancellationToken,
+}
+
+impl Want {
+    fn new(reader: Digest) -> Self {
+        Self {
+            reader,
+            not_before: Instant::now(),
+            failures: 0,
+            is_claimed: false,
+            ended: CancellationToken::new(),
+        }
+    }
+}
+
+fn want_key(hash: &Hash, reader: &Digest) -> String {
+    format!("{}.{}", key(WANTED, hash), hex::encode(reader))
+}
+
+pub(super) struct Wanted {
+    files: Mutex<HashMap<Hash, Want>>,
+    refusals: Mutex<LruCache<Hash, (Refusal, Instant)>>,
+    added: Notify,
+}
+
+impl Wanted {
+    pub(super) fn load(store: &Store) -> io::Result<Self> {
+        let parse = |name: &String| {
+            let (hash, reader) = name.split_once('.')?;
+            Some((parse_hash(hash)?, Want::new(parse_hash(reader)?)))
+        };
+        let bound = const { NonZeroUsize::new(WANTED_MAX).expect("the bound is not zero") };
+        Ok(Self {
+            files: Mutex::new(store.local.names(WANTED)?.iter().filter_map(parse).collect()),
+            refusals: Mutex::new(LruCache::new(bound)),
+            added: Notify::new(),
+        })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.files.lock().len()
+    }
+
+    fn check_refusal(&self, hash: &Hash) -> Result<(), Refusal> {
+        self.refusals
+            .lock()
+            .get(hash)
+            .filter(|(_, at)| at.elapsed() < REFUSAL_TTL)
+            .map_or(Ok(()), |(refusal, _)| Err(refusal.clone()))
+    }
+
+    /// Returns whether the request is new, and the signal for its end.
+    fn add(&self, hash: &Hash, reader: &Digest) -> Result<(bool, CancellationToken), Refusal> {
+        let mut files = self.files.lock();
+        let is_new = !files.contains_key(hash);
+        if is_new
+            && (files.len() >= WANTED_MAX
+                || files.values().filter(|want| want.reader == *reader).count() >= PERSON_WANTED_MAX)
+        {
+            let limit = format!(
+                "{PERSON_WANTED_MAX} for a person, and {WANTED_MAX} in all, that wait for a site's uplink"
+            );
+            return Err(Refusal::rate(limit, 60));
+        }
+        self.added.notify_one();
+        Ok((is_new, files.entry(*hash).or_insert_with(|| Want::new(*reader)).ended.clone()))
+    }
+
+    fn update<T>(&self, hash: &Hash, change: impl FnOnce(&mut Want) -> T) -> Option<T> {
+        self.files.lock().get_mut(hash).map(change)
+    }
+
+    /// Readers take turns, in the order of their digests, so that one person's many requests do not hold up the others.
+    fn next(&self, last_reader: Digest) -> Option<(Hash, Digest)> {
+        let (files, now) = (self.files.lock(), Instant::now());
+        let due = files.iter().filter(|(_, want)| want.not_before <= now);
+        due.min_by_key(|(_, want)| (want.reader <= last_reader, want.reader, want.not_before))
+            .map(|(hash, want)| (*hash, want.reader))
+    }
+}
+
+impl Site {
+    /// Asks for a file, and waits a moment for it. Fails if the cluster has refused it.
+    pub(in crate::files) async fn want(&self, hash: &Hash, reader: &Digest) -> Result<(), Refusal> {
+        self.wanted.check_refusal(hash)?;
+        let (is_new, ended) = self.wanted.add(hash, reader)?;
+        if is_new {
+            self.store.local.mark(&want_key(hash, reader)).await?;
+            if ended.is_cancelled() {
+                self.store.local.delete(&want_key(hash, reader)).await?;
+            }
+            if self.is_line_up() {
+                _ = timeout(READER_WAIT, ended.cancelled()).await;
+            }
+        }
+        self.wanted.check_refusal(hash)
+    }
+
+    pub(in crate::files) fn is_fetching(&self, hash: &Hash) -> bool {
+        self.wanted.update(hash, |want| want.is_claimed).unwrap_or(false)
+    }
+
+    pub(super) async fn keep_fetching(&self, files: &Files) {
+        let (mut pace, mut last_reader) = (Pace::new(), Digest::default());
+        loop {
+            let Some((hash, reader)) = self.wanted.next(last_reader) else {
+                pace = Pace::new();
+                tokio::select! {
+                    () = self.wanted.added.notified() => {}
+                    () = sleep(POLL_INTERVAL), if self.wanted.count() > 0 => {}
+                }
+                continue;
+            };
+            last_reader = reader;
+            if let Err(refusal) = self.fetch(files, &hash, &mut pace).await {
+                pace = Pace::new();
+                // The random part separates two gateways that have claimed a file at the same time.
+                let jitter = Duration::from_millis(files.delivery.rng.below(200));
+                let failures = self.wanted.update(&hash, |want| {
+                    want.failures += 1;
+                    want.not_before = Instant::now() + retry_pause(want.failures) + jitter;
+                    want.failures
+                });
+                if refusal.is_unavailable() && failures < Some(FAILURES_MAX) {
+                    continue;
+                }
+                self.wanted.refusals.lock().put(hash, (refusal, Instant::now()));
+            }
+            self.wanted.files.lock().remove(&hash).inspect(|want| want.ended.cancel());
+            // If this fails, the request is repeated after the next start.
+            _ = self.store.local.delete(&want_key(&hash, &reader)).await;
+        }
+    }
+
+    async fn fetch(&self, files: &Files, hash: &Hash, pace: &mut Pace) -> Result<(), Refusal> {
+        pace.turn(self).await;
+        // Claimed before the others are asked, so that of two gateways at least one sees the other's claim.
+        let was_claimed = self.wanted.update(hash, |want| std::mem::replace(&mut want.is_claimed, true));
+        match files.search_nearby(hash).await? {
+            State::Stored(_) => return Ok(()),
+            State::Pending if was_claimed == Some(false) => {
+                self.wanted.update(hash, |want| want.is_claimed = false);
+                return Err(Refusal::unavailable("another gateway of this site is fetching the file"));
+            }
+            _ => {}
+        }
+        let began = Instant::now();
+        let (peer, record) = files.search_cluster(hash).await?.stored()?;
+        pace.measure(0, began.elapsed());
+        let (mut offset, mut data) = (0, Bytes::new());
+        loop {
+            offset = files.parts.write(&self.store, &record, Source::Cluster, offset, data).await?;
+            if offset >= record.size {
+                return Ok(());
+            }
+            pace.turn(self).await;
+            let began = Instant::now();
+            data = files.read_from(&peer, &record, offset, pace.part_bytes).await?;
+            pace.measure(data.len(), began.elapsed());
+            self.wanted.update(hash, |want| want.failures = 0);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Attachments at a site: `send` forwards uploads, `fetch` gets the files that somebody has asked for, and `pace` lets messages go first.
+//! Both queues are empty files in the store's folder.
+
+mod fetch;
+mod pace;
+mod send;
+
+use std::{io, sync::Arc, time::Duration};
+
+use serde::Serialize;
+
+use self::{fetch::Wanted, send::Outgoing};
+use super::{Files, store::Store};
+use crate::demls::{Registry, Relay};
+
+/// How often a queue that is not empty checks whether it can continue.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// The part of `/status` that is about attachments.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct Backlog {
+    pub attachment_backlog_files: usize,
+    /// Without the parts that have crossed.
+    pub attachment_backlog_bytes: u64,
+    pub attachment_backlog_age_seconds: u64,
+    /// Files that wait to be fetched.
+    pub attachments_wanted: usize,
+}
+
+pub(super) struct Site {
+    store: Arc<Store>,
+    registry: Arc<Registry>,
+    outgoing: Outgoing,
+    wanted: Wanted,
+}
+
+impl Site {
+    pub(super) fn open(store: Arc<Store>, registry: Arc<Registry>) -> io::Result<Self> {
+        Ok(Self { outgoing: Outgoing::load(&store)?, wanted: Wanted::load(&store)?, store, registry })
+    }
+
+    pub(super) fn relay(&self) -> &Relay {
+        &self.registry.paths().relay
+    }
+
+    fn is_line_up(&self) -> bool {
+        self.registry.paths().is_line_up()
+    }
+
+    /// Never returns.
+    pub(super) async fn run(&self, files: &Files) {
+        tokio::join!(self.keep_announcing(files), self.keep_sending(files), self.keep_fetching(files));
+    }
+}
+
+impl Files {
+    pub(crate) fn backlog(&self) -> Option<Backlog> {
+        self.site.as_ref().map(|site| Backlog {
+            attachments_wanted: site.wanted.count(),
+            ..site.outgoing.backlog(&site.store)
+        })
+    }
+}
+
+/// The pause after so many failures in a row. Attempts cost bytes on a metered line.
+fn retry_pause(failures: u32) -> Duration {
+    RETRY_PAUSE_MAX.min(POLL_INTERVAL * (1 << failures.min(16)))
+}

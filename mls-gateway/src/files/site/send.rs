@@ -1,0 +1,285 @@
+//! The files that were uploaded at this site, until their region has them.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    io,
+};
+
+use concordat_proto::files::v1::{Announce, store_request::Request};
+use group_log::account::Digest;
+use parking_lot::Mutex;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+use super::{Backlog, POLL_INTERVAL, Site, pace::Pace, retry_pause};
+use crate::files::{
+    Files, Hash,
+    backend::Backend,
+    exchange::{ANNOUNCED_MAX, Peer},
+    record::{Record, parse_hash},
+    refusal::Refusal,
+    store::{State, Store},
+};
+
+const OUTGOING: &str = "outgoing";
+
+/// Ordered by the time of the upload.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Queued {
+    at_ms: u64,
+    hash: Hash,
+    owner: Digest,
+    size: u64,
+    region: String,
+}
+
+impl Queued {
+    fn key(&self) -> String {
+        let Self { at_ms, hash, owner, size, region } = self;
+        format!("{OUTGOING}/{at_ms}.{}.{}.{size}.{region}", hex::encode(hash), hex::encode(owner))
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let [at_ms, hash, owner, size, region] = Vec::from_iter(name.splitn(5, '.'))[..] else { return None };
+        Some(Self {
+            at_ms: at_ms.parse().ok()?,
+            hash: parse_hash(hash)?,
+            owner: parse_hash(owner)?,
+            size: size.parse().ok()?,
+            region: region.into(),
+        })
+    }
+}
+
+#[derive(Default)]
+struct Progress {
+    is_announced: bool,
+    sent: u64,
+}
+
+pub(super) struct Outgoing {
+    files: Mutex<BTreeMap<Queued, Progress>>,
+    added: Notify,
+}
+
+impl Outgoing {
+    pub(super) fn load(store: &Store) -> io::Result<Self> {
+        let files =
+            Vec::from_iter(store.local.names(OUTGOING)?.iter().filter_map(|name| Queued::parse(name)));
+        store.unsent.lock().extend(files.iter().map(|file| file.hash));
+        Ok(Self {
+            files: Mutex::new(files.into_iter().map(|file| (file, Progress::default())).collect()),
+            added: Notify::new(),
+        })
+    }
+
+    pub(super) fn backlog(&self, store: &Store) -> Backlog {
+        let files = self.files.lock();
+        Backlog {
+            attachment_backlog_files: files.len(),
+            attachment_backlog_bytes: files
+                .iter()
+                .map(|(file, progress)| file.size.saturating_sub(progress.sent))
+                .sum(),
+            attachment_backlog_age_seconds: files
+                .keys()
+                .next()
+                .map_or(0, |file| store.age(file.at_ms).as_secs()),
+            ..Backlog::default()
+        }
+    }
+
+    fn update(&self, file: &Queued, change: impl FnOnce(&mut Progress)) {
+        self.files.lock().get_mut(file).map(change);
+    }
+
+    /// Returns when a file is added, or after a moment if some are waiting.
+    async fn pause(&self) {
+        let added = self.added.notified();
+        let is_empty = self.files.lock().is_empty();
+        tokio::select! {
+            () = added => {}
+            () = sleep(POLL_INTERVAL), if !is_empty => {}
+        }
+    }
+}
+
+/// What a refusal is about. Only the files with the same obstacle wait for it.
+#[derive(PartialEq, Eq, Hash)]
+enum Obstacle {
+    Region(String),
+    Quota(String, Digest),
+    File(Hash),
+}
+
+/// The failures in a row of each obstacle, and when to try again.
+#[derive(Default)]
+struct Obstacles(HashMap<Obstacle, (u32, Instant)>);
+
+impl Obstacles {
+    fn of(file: &Queued) -> [Obstacle; 3] {
+        [
+            Obstacle::Region(file.region.clone()),
+            Obstacle::Quota(file.region.clone(), file.owner),
+            Obstacle::File(file.hash),
+        ]
+    }
+
+    fn hold(&self, file: &Queued) -> bool {
+        Self::of(file)
+            .iter()
+            .filter_map(|obstacle| self.0.get(obstacle))
+            .any(|(_, until)| Instant::now() < *until)
+    }
+
+    fn note(&mut self, file: &Queued, refusal: &Refusal) {
+        let [region, quota, own] = Self::of(file);
+        let obstacle = match &refusal.0.reason[..] {
+            "STORE_UNAVAILABLE" | "STORE_FULL" => region,
+            "QUOTA" => quota,
+            _ => own,
+        };
+        let failures = self.0.get(&obstacle).map_or(1, |(failures, _)| failures + 1);
+        self.0.insert(obstacle, (failures, Instant::now() + retry_pause(failures)));
+    }
+
+    fn clear(&mut self, file: &Queued) {
+        Self::of(file).iter().for_each(|obstacle| _ = self.0.remove(obstacle));
+    }
+}
+
+/// Why a file of this site's own store cannot be sent.
+fn unreadable(error: io::Error) -> Refusal {
+    Refusal::new(500, "UNREADABLE", error)
+}
+
+impl Site {
+    /// Queues the file that `adding` stores. The queue is written first, so that no crash leaves a file that is never sent.
+    pub(in crate::files) async fn queue(
+        &self,
+        record: &Record,
+        region: String,
+        adding: impl Future<Output = Result<(), Refusal>>,
+    ) -> Result<(), Refusal> {
+        let file = Queued {
+            at_ms: record.stored_ms,
+            hash: record.hash,
+            owner: record.owner,
+            size: record.size,
+            region,
+        };
+        self.store.local.mark(&file.key()).await?;
+        self.store.unsent.lock().insert(file.hash);
+        // Even after a failure the store may have the file. If not, its entry is dropped when its turn comes.
+        let added = adding.await;
+        self.outgoing.files.lock().insert(file, Progress::default());
+        self.outgoing.added.notify_waiters();
+        added
+    }
+
+    /// The hashes go ahead of the messages, so that a reader elsewhere learns why a file is missing.
+    pub(super) async fn keep_announcing(&self, files: &Files) {
+        let mut obstacles = Obstacles::default();
+        loop {
+            let mut batch = Vec::new();
+            if self.is_line_up() {
+                let all = self.outgoing.files.lock();
+                let due =
+                    all.iter().filter(|(file, progress)| !progress.is_announced && !obstacles.hold(file));
+                batch.extend(due.take(ANNOUNCED_MAX).map(|(file, _)| file.clone()));
+            }
+            let Some(first) = batch.first().cloned() else {
+                self.outgoing.pause().await;
+                continue;
+            };
+            batch.retain(|file| file.region == first.region);
+            let hashes = batch.iter().map(|file| file.hash.to_vec().into()).collect();
+            match files.ask(&destination(files, &first), Request::Announce(Announce { hashes })).await {
+                Ok(_) => {
+                    batch
+                        .iter()
+                        .for_each(|file| self.outgoing.update(file, |progress| progress.is_announced = true));
+                    obstacles.clear(&first);
+                }
+                Err(refusal) => obstacles.note(&first, &refusal),
+            }
+        }
+    }
+
+    pub(super) async fn keep_sending(&self, files: &Files) {
+        let (mut pace, mut obstacles) = (Pace::new(), Obstacles::default());
+        loop {
+            let next = self.outgoing.files.lock().keys().find(|file| !obstacles.hold(file)).cloned();
+            let Some(file) = next else {
+                pace = Pace::new();
+                self.outgoing.pause().await;
+                continue;
+            };
+            match self.send(files, &file, &mut pace, &mut obstacles).await {
+                Err(refusal) if refusal.0.reason == Refusal::mismatch().0.reason => {
+                    tracing::error!(
+                        file = hex::encode(file.hash),
+                        "an attachment was damaged on a disk, and is not sent"
+                    );
+                }
+                Err(refusal) if !refusal.is_deleted() => {
+                    tracing::warn!(region = file.region, %refusal, "an attachment stays in this site's backlog");
+                    obstacles.note(&file, &refusal);
+                    pace = Pace::new();
+                    continue;
+                }
+                _ => {}
+            }
+            // If this fails, the region answers after the next start that it has the file.
+            _ = self.store.local.delete(&file.key()).await;
+            obstacles.clear(&file);
+            self.outgoing.files.lock().remove(&file);
+            self.store.unsent.lock().remove(&file.hash);
+        }
+    }
+
+    async fn send(
+        &self,
+        files: &Files,
+        file: &Queued,
+        pace: &mut Pace,
+        obstacles: &mut Obstacles,
+    ) -> Result<(), Refusal> {
+        let mut resume = None;
+        loop {
+            pace.turn(self).await;
+            let State::Stored(record) = self.store.state(&file.hash).await.map_err(unreadable)? else {
+                return Ok(());
+            };
+            // The first request is empty, and asks what an earlier attempt has left.
+            let (peer, offset, length) = resume
+                .map_or((destination(files, file), 0, 0), |(peer, offset)| (peer, offset, pace.part_bytes));
+            let data = self.store.read_part(&record, offset, length).await.map_err(unreadable)?;
+            let (bytes, began) = (data.len(), Instant::now());
+            let (peer, received) = files.write_to(&peer, &record, offset, data).await?;
+            if received >= record.size {
+                return Ok(());
+            }
+            if bytes > 0 && received <= offset {
+                return Err(Refusal::interrupted());
+            }
+            if bytes > 0 {
+                obstacles.clear(file);
+            }
+            pace.measure(bytes, began.elapsed());
+            self.outgoing.update(file, |progress| progress.sent = received);
+            resume = Some((peer, received));
+        }
+    }
+}
+
+/// A region that was retired during the outage has no store any more, and the site's own takes its files.
+fn destination(files: &Files, file: &Queued) -> Peer {
+    let cluster = &files.delivery.cluster;
+    let exists = cluster.board.cells.catalogue().is_none_or(|all| {
+        all.live_shards().any(|shard| concordat_proto::catalogue::region_of(&shard.cell) == file.region)
+    });
+    Peer::InRegion(if exists { &file.region } else { &cluster.region }.clone())
+}

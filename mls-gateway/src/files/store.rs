@@ -1,0 +1,235 @@
+//! One gateway's store: finding, reading and adding files.
+
+use std::{
+    collections::HashSet,
+    fs::{self, File},
+    io,
+    ops::Range,
+    os::unix::fs::FileExt,
+    path::{self, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use group_log::account::{Digest, digest};
+use parking_lot::Mutex;
+use service_kit::clock::SharedClock;
+use tempfile::{TempDir, TempPath};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Chunks, FilesConfig, Hash,
+    backend::Backend,
+    blocking,
+    bucket::Bucket,
+    folder::{Folder, unless_missing},
+    ledger::{Account, LISTING_TTL, Ledger, Reservation},
+    record::{DELETED, EXPECTED, FILES, HEADER_BYTES, OWNERS, Record, key},
+    refusal::Refusal,
+};
+use crate::{delivery::Delivery, identity::Restrictions, readiness::Space};
+
+const SPOOL: &str = "spool";
+const PERSON_BYTES: u64 = 1 << 30;
+/// Files leave this much of a disk free, or half of a small one. That is at least twice what messages need.
+const DISK_RESERVE_BYTES: u64 = 1 << 30;
+const FIRST_COUNT_WAIT: Duration = Duration::from_secs(10);
+
+/// What is known about a hash. `T` says how to read the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum State<T = Record> {
+    Unknown,
+    Pending,
+    Deleted,
+    Stored(T),
+}
+
+impl<T> State<T> {
+    pub(super) fn stored(self) -> Result<T, Refusal> {
+        match self {
+            Self::Unknown => Err(Refusal::not_found()),
+            Self::Pending => Err(Refusal::pending()),
+            Self::Deleted => Err(Refusal::deleted()),
+            Self::Stored(found) => Ok(found),
+        }
+    }
+}
+
+pub(super) struct Store {
+    pub(super) backend: Box<dyn Backend>,
+    /// For unfinished uploads and a site's queues. Without a bucket it is the backend too.
+    pub(super) local: Folder,
+    /// Equal at the gateways that share a bucket, and empty for a folder.
+    pub(super) bucket_id: Bytes,
+    pub(super) lifetime: Duration,
+    pub(super) ledger: Arc<Ledger>,
+    /// Cancelled once the ledger knows the store's size.
+    pub(super) counted: CancellationToken,
+    /// Files that a site has yet to send. They do not expire.
+    pub(super) unsent: Mutex<HashSet<Hash>>,
+    pub(super) restrictions: Arc<Restrictions>,
+    pub(super) clock: SharedClock,
+    /// By the first byte of a hash, held while a file is added.
+    adding: Vec<tokio::sync::Mutex<()>>,
+    _temporary: Option<TempDir>,
+}
+
+/// Of the volume that has or will have this folder. Folders are created when they are needed, so that a gateway starts on a full disk.
+fn space(folder: &path::Path) -> io::Result<Space> {
+    Space::of(folder.ancestors().find(|folder| folder.exists()).unwrap_or(folder))
+}
+
+impl Store {
+    pub(super) fn open(config: &FilesConfig, delivery: &Delivery) -> io::Result<Option<Self>> {
+        let (folder, _temporary) = match (&config.folder, &config.bucket) {
+            (None, None) => return Ok(None),
+            (Some(folder), _) => (path::absolute(folder)?, None),
+            (None, Some(_)) => TempDir::new().map(|folder| (folder.path().to_owned(), Some(folder)))?,
+        };
+        unless_missing(fs::remove_dir_all(folder.join(SPOOL))).map_err(|error| {
+            io::Error::other(format!("{}: {error}; check --attachment-dir", folder.display()))
+        })?;
+        let (backend, bucket_id, limit): (Box<dyn Backend>, _, _) = match &config.bucket {
+            Some(bucket) => {
+                // A name inside a Kubernetes cluster means another server at each site.
+                let place =
+                    (&delivery.cluster.region, &delivery.cluster.site, &bucket.endpoint, &bucket.name);
+                (Box::new(Bucket::open(bucket)?), digest(format!("{place:?}").as_bytes()).to_vec(), u64::MAX)
+            }
+            None => (Box::new(Folder(folder.clone())), Vec::new(), space(&folder)?.total / 2),
+        };
+        let limit = config.store_bytes.unwrap_or(limit);
+        Ok(Some(Self {
+            backend,
+            local: Folder(folder),
+            bucket_id: bucket_id.into(),
+            lifetime: config.lifetime,
+            ledger: Ledger::new(limit, config.person_bytes.unwrap_or(PERSON_BYTES.min(limit / 4))),
+            counted: CancellationToken::new(),
+            unsent: Mutex::default(),
+            restrictions: Arc::clone(&delivery.restrictions),
+            clock: Arc::clone(&delivery.clock),
+            adding: (0..256).map(|_| Default::default()).collect(),
+            _temporary,
+        }))
+    }
+
+    pub(super) fn spool(&self) -> PathBuf {
+        self.local.0.join(SPOOL)
+    }
+
+    pub(super) fn age(&self, since_ms: u64) -> Duration {
+        Duration::from_millis(self.clock.now_ms().saturating_sub(since_ms))
+    }
+
+    /// Whether a file has expired or its owner was erased. It cannot be read from then on, whenever it is swept.
+    pub(super) fn is_over(&self, record: &Record) -> bool {
+        self.restrictions.incarnation(&record.owner) > record.incarnation
+            || (self.age(record.stored_ms) >= self.lifetime && !self.unsent.lock().contains(&record.hash))
+    }
+
+    pub(super) async fn record(&self, hash: &Hash) -> io::Result<Option<Record>> {
+        let Some(chunks) = unless_missing(self.backend.read(&key(FILES, hash), 0..HEADER_BYTES).await)?
+        else {
+            return Ok(None);
+        };
+        Record::from_header(*hash, &chunks.try_collect::<Vec<_>>().await?.concat()).map(Some)
+    }
+
+    pub(super) async fn state(&self, hash: &Hash) -> io::Result<State> {
+        if let Some(record) = self.record(hash).await? {
+            return Ok(if self.is_over(&record) { State::Deleted } else { State::Stored(record) });
+        }
+        let (deleted, expected) = (key(DELETED, hash), key(EXPECTED, hash));
+        Ok(match tokio::try_join!(self.backend.has(&deleted), self.backend.has(&expected))? {
+            (true, _) => State::Deleted,
+            (_, true) => State::Pending,
+            _ => State::Unknown,
+        })
+    }
+
+    /// The range is cut to the file's size.
+    pub(super) async fn read(&self, record: &Record, range: Range<u64>) -> io::Result<Chunks> {
+        let [start, end] = [range.start, range.end].map(|offset| HEADER_BYTES + offset.min(record.size));
+        if start >= end {
+            return Ok(stream::empty().boxed());
+        }
+        self.backend.read(&key(FILES, &record.hash), start..end).await
+    }
+
+    pub(super) async fn read_part(&self, record: &Record, offset: u64, length: usize) -> io::Result<Bytes> {
+        let chunks = self.read(record, offset..offset.saturating_add(length as u64)).await?;
+        Ok(chunks.try_collect::<Vec<_>>().await?.concat().into())
+    }
+
+    /// Makes room for a file, within the quota of `person` if there is one.
+    pub(super) async fn reserve(&self, record: &Record, person: Account) -> Result<Reservation, Refusal> {
+        if self.ledger.store_limit < u64::MAX {
+            let counted = timeout(FIRST_COUNT_WAIT, self.counted.cancelled()).await;
+            counted.map_err(|_| Refusal::unavailable("its files have not been counted yet"))?;
+        }
+        let folder = self.local.0.clone();
+        let Space { free, total } = blocking(move || space(&folder)).await?;
+        let reserve = || {
+            self.ledger.reserve(person, record.cost(), free.saturating_sub(DISK_RESERVE_BYTES.min(total / 2)))
+        };
+        let Some(person) = person else { return reserve() };
+        self.count(person, LISTING_TTL).await?;
+        if let Ok(reservation) = reserve() {
+            return Ok(reservation);
+        }
+        // Some files may have been deleted since.
+        self.count(person, Duration::from_secs(1)).await?;
+        reserve()
+    }
+
+    async fn count(&self, person: Digest, unless_within: Duration) -> io::Result<()> {
+        if self.ledger.was_listed_within(Some(person), unless_within) {
+            return Ok(());
+        }
+        let listing = async {
+            let (mut listing, mut bytes) = (self.backend.list(&key(OWNERS, &person)), 0);
+            while let Some(listed) = listing.try_next().await? {
+                bytes += Record::from_owner_key(&listed.key)
+                    .filter(|file| !self.is_over(file))
+                    .map_or(0, |file| file.cost());
+            }
+            Ok(bytes)
+        };
+        self.ledger.recount(Some(person), listing).await
+    }
+
+    /// Stores a verified file, unless the store has it. The caller must not cancel this.
+    pub(super) async fn add(
+        &self,
+        record: &Record,
+        spooled: TempPath,
+        mut room: Reservation,
+    ) -> Result<(), Refusal> {
+        let _adding = self.adding[usize::from(record.hash[0])].lock().await;
+        if self.is_over(record) {
+            return Err(Refusal::deleted());
+        }
+        if self.record(&record.hash).await?.is_some() {
+            return Ok(());
+        }
+        let (header, path) = (record.header(), spooled.to_path_buf());
+        blocking(move || File::options().write(true).open(path)?.write_all_at(&header, 0)).await?;
+        // First, so that no crash leaves a file that the sweep does not find.
+        self.backend.mark(&record.owner_key()).await?;
+        let put = self.backend.put(&key(FILES, &record.hash), &spooled, HEADER_BYTES + record.size).await;
+        tokio::task::spawn_blocking(move || drop(spooled));
+        // After a timeout the file may still appear.
+        if put.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut)
+            && matches!(self.record(&record.hash).await, Ok(None))
+        {
+            _ = self.backend.delete(&record.owner_key()).await;
+        }
+        room.is_stored = put.is_ok();
+        drop(room);
+        Ok(put?)
+    }
+}

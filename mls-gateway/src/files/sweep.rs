@@ -1,0 +1,108 @@
+//! Deletes the files that have expired, and those of erased people.
+
+use std::{
+    collections::HashMap,
+    io::{self, ErrorKind},
+    time::Duration,
+};
+
+use futures::TryStreamExt;
+use tokio::time::sleep;
+
+use super::{
+    record::{DELETED, EXPECTED, FILES, OWNERS, Record, key},
+    store::Store,
+};
+
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(900);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// A deleted or announced hash is remembered for the lifetime of files, and at least this long.
+const REMEMBERED_MIN: Duration = Duration::from_secs(24 * 3600);
+/// After more erasures at once, as at a start, one listing of the store is cheaper than one for each person.
+const LISTINGS_MAX: usize = 64;
+
+impl Store {
+    pub(super) async fn keep_sweeping(&self) {
+        loop {
+            let mut pause = (self.lifetime / 10).clamp(INTERVAL_MIN, INTERVAL_MAX);
+            if let Err(error) = self.sweep_all().await {
+                tracing::warn!(%error, "cannot list the attachment store: check its address, credentials and permissions");
+                pause = RETRY_PAUSE;
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Deletes an erased person's files without waiting for the next sweep, which also makes up for a failure here.
+    pub(super) async fn keep_erasing(&self) {
+        let mut handled = HashMap::new();
+        loop {
+            let (last, erased) = (self.restrictions.last(), self.restrictions.erased());
+            let new =
+                erased.iter().filter(|(person, incarnation)| handled.get(*person) != Some(*incarnation));
+            let prefixes = Vec::from_iter(new.map(|(person, _)| key(OWNERS, person)));
+            for prefix in if prefixes.len() > LISTINGS_MAX { vec![OWNERS.to_owned()] } else { prefixes } {
+                if let Err(error) = self.sweep(&prefix).await {
+                    tracing::warn!(%error, "cannot delete the attachments of an erased person yet");
+                }
+            }
+            handled = erased;
+            sleep(INTERVAL_MIN).await;
+            self.restrictions.reached(last + 1).await;
+        }
+    }
+
+    async fn sweep_all(&self) -> io::Result<()> {
+        self.ledger.recount(None, self.sweep(OWNERS)).await?;
+        self.counted.cancel();
+        for prefix in [DELETED, EXPECTED] {
+            let mut listing = self.backend.list(prefix);
+            while let Some(listed) = listing.try_next().await? {
+                let is_ours = listed
+                    .key
+                    .split_once('/')
+                    .and_then(|(_, hash)| super::record::parse_hash(hash))
+                    .is_some();
+                if is_ours && self.age(listed.modified_ms) > self.lifetime.max(REMEMBERED_MIN) {
+                    self.backend.delete(&listed.key).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the size of the files that stay.
+    async fn sweep(&self, prefix: &str) -> io::Result<u64> {
+        let (mut listing, mut kept, mut failure) = (self.backend.list(prefix), 0, None);
+        while let Some(listed) = listing.try_next().await? {
+            let Some(record) = Record::from_owner_key(&listed.key) else { continue };
+            if !self.is_over(&record)
+                || self.delete(&record).await.map_err(|error| failure = Some(error)).is_err()
+            {
+                kept += record.cost();
+            }
+        }
+        if let Some(error) = failure {
+            tracing::warn!(%error, "cannot delete some attachments; the next sweep tries again");
+        }
+        Ok(kept)
+    }
+
+    async fn delete(&self, record: &Record) -> io::Result<()> {
+        // An upload that has failed leaves its record, and the file may then belong to another upload.
+        let is_its_file = match self.record(&record.hash).await {
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => true,
+            stored => stored? == Some(*record),
+        };
+        if is_its_file {
+            // A full disk may have no room for the mark until the file is gone.
+            let marked = self.backend.mark(&key(DELETED, &record.hash)).await;
+            self.backend.delete(&key(FILES, &record.hash)).await?;
+            if marked.is_err() {
+                self.backend.mark(&key(DELETED, &record.hash)).await?;
+            }
+        }
+        self.backend.delete(&record.owner_key()).await
+    }
+}

@@ -1,0 +1,128 @@
+//! Where an upload goes, and where a download comes from.
+
+use std::{io, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use group_log::account::Digest;
+use tokio::time::timeout;
+
+use super::{
+    Chunks, Files, Hash, PART_BYTES_MAX, exchange::Peer, record::Record, refusal::Refusal, spool::Upload,
+    store::State,
+};
+
+/// How long an upload waits to learn whether another store has its file. A stalled region must not stop uploads elsewhere.
+const SEARCH_WAIT: Duration = Duration::from_secs(1);
+
+impl Files {
+    async fn own_state(&self, hash: &Hash) -> io::Result<State> {
+        match &self.store {
+            Some(store) => store.state(hash).await,
+            None => Ok(State::Unknown),
+        }
+    }
+
+    /// Whether any store has a file. Fails if it was deleted, because a second upload would then keep it alive.
+    pub(super) async fn exists(&self, hash: &Hash) -> Result<bool, Refusal> {
+        let (own, other) = tokio::join!(self.own_state(hash), timeout(SEARCH_WAIT, self.search_nearby(hash)));
+        match (own?, other) {
+            (State::Deleted, _) | (_, Ok(Ok(State::Deleted))) => Err(Refusal::deleted()),
+            (State::Stored(_), _) | (_, Ok(Ok(State::Stored(_)))) => Ok(true),
+            _ => Ok(false),
+        }
+    }
+
+    /// Returns once the file is durable in `region`, or at this site. The result says whether it is new.
+    pub(super) async fn upload(
+        &self,
+        mut record: Record,
+        region: String,
+        body: &mut Upload,
+    ) -> Result<bool, Refusal> {
+        if self.exists(&record.hash).await? {
+            return body.verify_into(&record.hash, io::sink()).await.map(|_| false);
+        }
+        let is_here = self.site.is_some() || region == self.delivery.cluster.region;
+        let Some(store) = self.store.as_ref().filter(|_| is_here) else {
+            return self.pass_on(&record, region, body).await.map(|()| true);
+        };
+        let room = store.reserve(&record, Some(record.owner)).await?;
+        let spooled = body.spool(&record.hash, store.spool()).await?;
+        record.stored_ms = store.clock.now_ms();
+        let adding = store.add(&record, spooled, room);
+        match &self.site {
+            Some(site) => site.queue(&record, region, adding).await?,
+            None => adding.await?,
+        }
+        Ok(true)
+    }
+
+    /// Streams an upload to another gateway, without writing it to this one's disk.
+    async fn pass_on(&self, record: &Record, region: String, body: &mut Upload) -> Result<(), Refusal> {
+        let (mut peer, mut offset, mut received) = (Peer::InRegion(region), 0, 0);
+        loop {
+            let mut part = Vec::new();
+            body.read(&mut part, PART_BYTES_MAX).await?;
+            let (end, part) = (offset + part.len() as u64, Bytes::from(part));
+            // The store may have some of it from an earlier attempt, even the beginning of this part.
+            for _ in 0..2 {
+                if (offset..end).contains(&received) || record.size == 0 {
+                    (peer, received) = self
+                        .write_to(&peer, record, received, part.slice((received - offset) as usize..))
+                        .await?;
+                }
+            }
+            if received < end {
+                return Err(Refusal::interrupted());
+            }
+            if end == record.size {
+                return Ok(());
+            }
+            offset = end;
+        }
+    }
+
+    /// Returns a file's size and content.
+    pub(super) async fn download(
+        self: &Arc<Self>,
+        hash: &Hash,
+        reader: &Digest,
+    ) -> Result<(u64, Chunks), Refusal> {
+        let mut own = self.own_state(hash).await;
+        if !matches!(own, Ok(State::Stored(_) | State::Deleted)) {
+            match (self.search_nearby(hash).await, &self.site) {
+                (Ok(State::Stored((peer, record))), _) => {
+                    return Ok((record.size, self.stream_from(peer, record)));
+                }
+                (Ok(State::Pending), _) => return Err(Refusal::pending()),
+                (Ok(State::Deleted), _) => return Err(Refusal::deleted()),
+                (_, Some(site)) if own.is_ok() => {
+                    site.want(hash, reader).await?;
+                    own = self
+                        .own_state(hash)
+                        .await
+                        .map(|state| if state == State::Unknown { State::Pending } else { state });
+                }
+                (Err(refusal), _) if !matches!(own, Ok(State::Pending)) => return Err(refusal),
+                _ => {}
+            }
+        }
+        let (record, store) = (own?.stored()?, self.store.as_ref().ok_or_else(Refusal::not_found)?);
+        Ok((record.size, store.read(&record, 0..record.size).await?))
+    }
+
+    fn stream_from(self: &Arc<Self>, peer: Peer, record: Record) -> Chunks {
+        let files = Arc::clone(self);
+        let parts = stream::iter((0..record.size).step_by(PART_BYTES_MAX)).then(move |offset| {
+            let (files, peer) = (Arc::clone(&files), peer.clone());
+            async move {
+                files
+                    .read_from(&peer, &record, offset, PART_BYTES_MAX)
+                    .await
+                    .map_err(|no| io::Error::other(no.to_string()))
+            }
+        });
+        parts.boxed()
+    }
+}
