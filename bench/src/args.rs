@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, bail};
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
-use crate::{advise, costs, peers, scale, systems, topology, voyage};
+use crate::{advise, attachments, costs, peers, scale, systems, topology, voyage};
 
 /// Measures Concordat on this machine: real processes, real sockets, real disks.
 #[derive(Debug, Parser)]
@@ -40,6 +40,8 @@ pub(crate) enum Command {
     /// A site that was cut off: its backlog on a satellite line, beside a NATS leaf node, and what it costs when idle.
     #[command(after_help = voyage::HELP)]
     Voyage(voyage::Options),
+    /// Attachments: their rate beside an S3 server alone, their memory, and how they delay the messages of a site.
+    Attachments(attachments::Options),
     /// Which way of ordering to choose on a topology, from what `bench topology` has measured.
     Advise(advise::Options),
     /// One process of the floor that `bench peers` measures.

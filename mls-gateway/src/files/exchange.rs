@@ -244,7 +244,8 @@ impl Files {
                 };
             }
             Request::Announce(Announce { hashes }) => {
-                let keys = hashes.iter().take(ANNOUNCED_MAX).map(|hash| Ok(key(EXPECTED, &wire_hash(hash)?)));
+                let keys =
+                    hashes.iter().take(ANNOUNCED_MAX).map(|hash| Ok(key(EXPECTED, &wire_hash::<32>(hash)?)));
                 let keys = keys.collect::<Result<Vec<_>, Refusal>>()?;
                 try_join_all(keys.iter().map(|key| store.backend.mark(key))).await?;
             }

@@ -127,7 +127,7 @@ mod tests {
 
     #[tokio::test]
     async fn unfinished_uploads_count_and_so_does_a_file_that_a_listing_has_missed() {
-        let (ledger, ann, bob) = (Ledger::new(15, 10), Some([1; 32]), Some([2; 32]));
+        let (ledger, ann, bob) = (Ledger::new(15, 10), Some([1; 16]), Some([2; 16]));
         let refusal = |who, bytes, disk| {
             ledger.reserve(who, bytes, disk).err().map(|no| no.0.reason).unwrap_or_default()
         };

@@ -40,7 +40,7 @@ pub(super) enum Source {
 
 impl Source {
     /// The folder of such files, and for how long one may get no part.
-    fn place(self) -> (&'static str, Duration) {
+    pub(super) fn place(self) -> (&'static str, Duration) {
         match self {
             Self::Gateway => ("parts", 10 * IDLE_TIMEOUT),
             Self::Site | Self::Cluster => ("uplink-parts", Duration::from_secs(7 * 24 * 3600)),
@@ -112,7 +112,7 @@ impl Parts {
             let mut listing = store.local.list(prefix);
             while let Some(listed) = listing.try_next().await? {
                 let is_ours =
-                    listed.key.split(['/', '.']).nth(1).and_then(super::record::parse_hash).is_some();
+                    listed.key.split(['/', '.']).nth(1).and_then(super::record::parse_hash::<32>).is_some();
                 if is_ours && store.age(listed.modified_ms) > patience {
                     let unfinished = Arc::clone(self.0.lock().entry(listed.key.clone()).or_default());
                     let mut room = unfinished.lock().await;

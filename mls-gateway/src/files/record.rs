@@ -19,7 +19,7 @@ pub(super) const EXPECTED: &str = "expected";
 
 /// Ends with the format's version.
 const MAGIC: &[u8; 8] = b"CCDTFIL1";
-pub(super) const HEADER_BYTES: u64 = 64;
+pub(super) const HEADER_BYTES: u64 = 48;
 /// What the smallest file counts as, which bounds the number of files.
 const COST_MIN: u64 = 16 * 1024;
 
@@ -33,18 +33,18 @@ pub(super) struct Record {
     pub stored_ms: u64,
 }
 
-pub(super) fn key(prefix: &str, hash: &Hash) -> String {
+pub(super) fn key(prefix: &str, hash: &[u8]) -> String {
     format!("{prefix}/{}", hex::encode(hash))
 }
 
-/// Accepts only 64 lowercase digits, so that a file has one name.
-pub(super) fn parse_hash(text: &str) -> Option<Hash> {
-    let mut hash = [0; 32];
+/// Accepts only lowercase digits, so that a file has one name.
+pub(super) fn parse_hash<const N: usize>(text: &str) -> Option<[u8; N]> {
+    let mut hash = [0; N];
     (hex::decode_to_slice(text, &mut hash).is_ok() && hex::encode(hash) == text).then_some(hash)
 }
 
-pub(super) fn wire_hash(bytes: &[u8]) -> Result<Hash, Refusal> {
-    bytes.try_into().map_err(|_| Refusal::malformed("a hash has 32 bytes"))
+pub(super) fn wire_hash<const N: usize>(bytes: &[u8]) -> Result<[u8; N], Refusal> {
+    bytes.try_into().map_err(|_| Refusal::malformed(format_args!("expected a hash of {N} bytes")))
 }
 
 impl Record {

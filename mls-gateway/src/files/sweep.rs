@@ -62,7 +62,7 @@ impl Store {
                 let is_ours = listed
                     .key
                     .split_once('/')
-                    .and_then(|(_, hash)| super::record::parse_hash(hash))
+                    .and_then(|(_, hash)| super::record::parse_hash::<32>(hash))
                     .is_some();
                 if is_ours && self.age(listed.modified_ms) > self.lifetime.max(REMEMBERED_MIN) {
                     self.backend.delete(&listed.key).await?;

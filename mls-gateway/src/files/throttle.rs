@@ -117,7 +117,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn parallel_requests_do_not_exceed_the_rate_and_slow_nobody_else() {
         let throttle = Arc::new(Throttle::new(1 << 20));
-        let admit = |person| throttle.admit([person; 32], Direction::Up);
+        let admit = |person| throttle.admit([person; 16], Direction::Up);
         let slots = Vec::from_iter((0..100).filter_map(|_| admit(1).ok()));
         assert_eq!(slots.len(), PERSON_TRANSFERS_MAX);
         assert_eq!(slots.into_iter().filter(|slot| slot.charge(32 << 20).is_ok()).count(), 1);

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use mls_client::app::{self, Attachment};
+use mls_client::app::{self, Attachment, Picture};
 
 use crate::{error::ConcordatError, open::work};
 
@@ -15,7 +15,7 @@ pub trait Progress: Send + Sync {
 
 /// The HTTP store that an app keeps its attachments in. It sees only ciphertext.
 #[derive(uniffi::Object)]
-pub struct AttachmentStore(app::AttachmentStore);
+pub struct AttachmentStore(pub(crate) app::AttachmentStore);
 
 #[uniffi::export]
 impl AttachmentStore {
@@ -52,6 +52,27 @@ impl AttachmentStore {
 
 fn report(progress: Option<Arc<dyn Progress>>) -> impl FnMut(u64, u64) {
     move |done, total| progress.iter().for_each(|progress| progress.update(done, total))
+}
+
+/// A file for `Group.post_files`.
+#[derive(uniffi::Record)]
+pub struct NewFile {
+    /// Up to 32 MiB.
+    pub data: Vec<u8>,
+    /// A suggested file name.
+    pub filename: String,
+    /// The media type, such as `image/png`.
+    #[uniffi(default = "application/octet-stream")]
+    pub content_type: String,
+    /// Its size in pixels and its preview, if it is a picture.
+    #[uniffi(default = None)]
+    pub picture: Option<Picture>,
+}
+
+impl From<NewFile> for app::NewFile {
+    fn from(file: NewFile) -> Self {
+        Self::new(file.data, &file.filename, &file.content_type).with_picture(file.picture)
+    }
 }
 
 /// A file that is ready to be uploaded.

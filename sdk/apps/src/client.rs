@@ -20,6 +20,7 @@ use tokio::sync::{
 use zeroize::Zeroizing;
 
 use crate::{
+    attachments::AttachmentStore,
     error::ConcordatError,
     event::{Event, EventStream},
     group::{Group, convert},
@@ -226,6 +227,11 @@ impl Client {
     /// All conversations with their last messages and unread counts, the most recent first.
     pub async fn conversations(&self) -> Result<Vec<Conversation>, ConcordatError> {
         self.core.run(async move |app| app.conversations()).await
+    }
+
+    /// The gateway's attachment store, with this client's connection and credentials.
+    pub fn attachment_store(&self) -> Result<Arc<AttachmentStore>, ConcordatError> {
+        Ok(Arc::new(AttachmentStore(self.core.app()?.attachment_store())))
     }
 
     /// The messages of all conversations that contain every word of `text`, or a word that begins with it, newest first. Case and accents are

@@ -16,7 +16,9 @@ mod timeline;
 mod token;
 
 pub use self::{
-    attachments::{AttachmentStore, EncryptedFile, Progress, decrypt_attachment, encrypt_attachment},
+    attachments::{
+        AttachmentStore, EncryptedFile, NewFile, Progress, decrypt_attachment, encrypt_attachment,
+    },
     client::Client,
     error::{ConcordatError, reason_of},
     event::{ClientEvent, Event, EventStream, Notice},

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use mls_client::app::{
     Attachment, ConnectionState, Conversation, Delivery, ErrorReason, EventKind, Failure, FoundItem,
-    GroupKind, GroupStatus, MemberKey, MessageInfo, PushKind, PushNotification, PushService, QueuedChange,
-    Quote, Reaction, SearchPage, TimelineChange, TimelineChangeKind, TimelineItem, TimelinePage,
+    GroupKind, GroupStatus, MemberKey, MessageInfo, Picture, PushKind, PushNotification, PushService,
+    QueuedChange, Quote, Reaction, SearchPage, TimelineChange, TimelineChangeKind, TimelineItem,
+    TimelinePage, UploadProgress,
 };
 
 uniffi::custom_type!(Bytes, Vec<u8>, { remote, try_lift: |bytes| Ok(bytes.into()), lower: |bytes| bytes.into() });

@@ -6,7 +6,7 @@ use mls_client::app::{
     Anchor, Attachment, Error, Page, Post, Search, SearchPage, TimelineItem, TimelinePage, TimelineQuery,
 };
 
-use crate::{error::ConcordatError, group::Group};
+use crate::{attachments::NewFile, error::ConcordatError, group::Group};
 
 #[uniffi::export]
 impl Group {
@@ -28,6 +28,23 @@ impl Group {
             group.post(Post { text, reply_to, thread, expires_in, attachments }).await
         })
         .await
+    }
+
+    /// Like `post`, with files for the gateway's store. They wait in the outbox with the message, so this works offline and survives a
+    /// restart. The item's `upload` shows the progress.
+    #[uniffi::method(default(reply_to = None, thread = None, expires_in_seconds = None))]
+    pub async fn post_files(
+        &self,
+        text: String,
+        files: Vec<NewFile>,
+        reply_to: Option<String>,
+        thread: Option<String>,
+        expires_in_seconds: Option<u32>,
+    ) -> Result<String, ConcordatError> {
+        let expires_in = expires_in_seconds.map(|seconds| Duration::from_secs(seconds.into()));
+        let post = Post { text, reply_to, thread, expires_in, attachments: Vec::new() };
+        self.run(async move |group| group.post_files(post, files.into_iter().map(Into::into).collect()).await)
+            .await
     }
 
     /// Adds a reaction of this person to a message.

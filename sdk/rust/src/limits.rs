@@ -287,6 +287,10 @@ pub const MAX_UNREAD_COUNT: u32 = 1000;
 pub const MAX_PAGE_ITEMS: usize = 1000;
 /// Largest attachment, in bytes. It is held in memory, because no plaintext is released before all of it is verified.
 pub const MAX_ATTACHMENT_BYTES: usize = 32 * 1024 * 1024;
+/// Largest preview of a picture, in bytes. It is part of the message, which crosses a slow uplink before any file.
+pub const MAX_PREVIEW_BYTES: usize = 4000;
+/// Total size of the files that wait for their upload, in all groups.
+pub const MAX_QUEUED_FILE_BYTES: usize = 256 * 1024 * 1024;
 /// How long an upload or download may make no progress.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest history archive, in bytes.

@@ -318,7 +318,7 @@ suspend fun World.directConversations() {
 }
 
 suspend fun World.attachments() {
-    val (_, _, group, theirs) = pair()
+    val (client, _, group, theirs) = pair()
     val (token, file) = "a token of the store" to ByteArray(200_000) { 7 }
     var percent = 0uL
     fun setProgress(value: ULong) {
@@ -334,13 +334,25 @@ suspend fun World.attachments() {
     // endregion
     show("uploaded: $percent%")
     val item = theirs.arrived(id)
-    // region: download
     for (attached in item.attachments) {
         val bytes = store.download(attached)
         show("${attached.filename}, ${attached.contentType}, ${bytes.size} bytes")
     }
-    // endregion
     show("with another key: ${failure { store.download(attachment.copy(key = ByteArray(16))) }}")
+
+    val preview = ByteArray(900)
+    // region: post-files
+    val picture = Picture(1600u, 900u, preview, "image/jpeg")
+    val posted = group.postFiles("The harbour", listOf(NewFile(file, "harbour.jpg", "image/jpeg", picture)))
+    // endregion
+    val received = theirs.arrived(posted)
+    // region: download
+    for ((attached, layout) in received.attachments.zip(received.pictures)) {
+        show("${layout?.width} pixels wide")
+        val bytes = client.attachmentStore().download(attached)
+        show("${attached.filename}, ${bytes.size} bytes")
+    }
+    // endregion
 }
 
 suspend fun World.devices() {

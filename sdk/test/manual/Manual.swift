@@ -384,7 +384,7 @@ extension World {
     }
 
     func attachments() async throws {
-        let (_, _, group, theirs) = try await pair()
+        let (client, _, group, theirs) = try await pair()
         let (token, file) = ("a token of the store", Data(repeating: 7, count: 200_000))
         let (percents, reports) = AsyncStream.makeStream(of: UInt64.self, bufferingPolicy: .bufferingNewest(1))
         @Sendable nonisolated func setProgress(_ percent: UInt64) { reports.yield(percent) }
@@ -398,15 +398,28 @@ extension World {
         reports.finish()
         for await percent in percents { show("uploaded: \(percent)%") }
         let item = try await theirs.arrived(id)
-        // region: download
         for attached in item.attachments {
             let bytes = try await store.download(attachment: attached)
             show("\(attached.filename), \(attached.contentType), \(bytes.count) bytes")
         }
-        // endregion
         var wrong = attachment
         wrong.key = Data(count: 16)
         show("with another key: \(try await failure { try await store.download(attachment: wrong) })")
+
+        let preview = Data(count: 900)
+        // region: post-files
+        let picture = Picture(width: 1600, height: 900, preview: preview, previewType: "image/jpeg")
+        let photo = NewFile(data: file, filename: "harbour.jpg", contentType: "image/jpeg", picture: picture)
+        let posted = try await group.postFiles(text: "The harbour", files: [photo])
+        // endregion
+        let received = try await theirs.arrived(posted)
+        // region: download
+        for (attached, layout) in zip(received.attachments, received.pictures) {
+            show("\(layout?.width ?? 0) pixels wide")
+            let bytes = try await client.attachmentStore().download(attachment: attached)
+            show("\(attached.filename), \(bytes.count) bytes")
+        }
+        // endregion
     }
 
     func devices() async throws {

@@ -8,7 +8,7 @@ import secrets
 import subprocess
 import sys
 
-from concordat import AttachmentStore, Client, ConcordatError, ConnectionState, Delivery, ErrorReason, EventKind, GroupStatus, Preset, Role
+from concordat import AttachmentStore, Client, ConcordatError, ConnectionState, Delivery, ErrorReason, EventKind, GroupStatus, NewFile, Picture, Preset, Role
 
 gateway, unreachable, store_url, signer, certs, folder, *only = sys.argv[1:]
 ca = f"{certs}/ca.pem"
@@ -385,7 +385,7 @@ async def direct_conversations():
 
 @scenario
 async def attachments():
-    _, _, group, theirs = await pair()
+    client, _, group, theirs = await pair()
     token, file, percents = "a token of the store", bytes([7]) * 200_000, []
     set_progress = percents.append
     # region: upload
@@ -395,14 +395,25 @@ async def attachments():
     # endregion
     show(f"uploaded: {percents[-1]}%")
     item = await arrived(theirs, message_id)
-    # region: download
     for attachment in item.attachments:
         data = await store.download(attachment)
         show(f"{attachment.filename}, {attachment.content_type}, {len(data)} bytes")
-    # endregion
     rekeyed = copy.copy(attachment)
     rekeyed.key = bytes(16)
     show(f"with another key: {await reason_of(store.download(rekeyed))}")
+
+    preview = bytes(900)
+    # region: post-files
+    picture = Picture(width=1600, height=900, preview=preview, preview_type="image/jpeg")
+    posted = await group.post_files("The harbour", [NewFile(data=file, filename="harbour.jpg", content_type="image/jpeg", picture=picture)])
+    # endregion
+    received = await arrived(theirs, posted)
+    # region: download
+    for attachment, layout in zip(received.attachments, received.pictures):
+        show(f"{layout and layout.width} pixels wide")
+        data = await client.attachment_store().download(attachment)
+        show(f"{attachment.filename}, {len(data)} bytes")
+    # endregion
 
 
 @scenario

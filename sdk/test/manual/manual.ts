@@ -321,13 +321,25 @@ const scenarios: Record<string, (world: ReturnType<typeof setUp>) => Promise<voi
     // endregion
     show(`uploaded: ${percent}%`)
     const item = await arrived(theirs, id)
-    // region: download
     for (const attachment of item.attachments) {
       const bytes = await store.download(attachment)
       show(`${attachment.filename}, ${attachment.contentType}, ${bytes.length} bytes`)
     }
-    // endregion
     show(`with another key: ${await reasonOf(store.download({ ...attachment, key: new Uint8Array(16) }))}`)
+
+    const preview = new Uint8Array(900)
+    // region: post-files
+    const picture = { width: 1600, height: 900, preview, previewType: "image/jpeg" }
+    const posted = await group.post("The harbour", { files: [{ data: file, filename: "harbour.jpg", contentType: "image/jpeg", picture }] })
+    // endregion
+    const received = await arrived(theirs, posted)
+    // region: download
+    for (const [index, attachment] of received.attachments.entries()) {
+      show(`${received.pictures[index]?.width} pixels wide`)
+      const bytes = await client.attachmentStore().download(attachment)
+      show(`${attachment.filename}, ${bytes.length} bytes`)
+    }
+    // endregion
   },
 
   async devices({ ann, pair, meet, show }) {

@@ -1,5 +1,6 @@
 // Received files. Their names and types come from the sender, so only raster images are shown, and everything else is a download.
-import type { TimelineItem } from "@concordat/client"
+import { ConcordatError, type Picture, type TimelineItem } from "@concordat/client"
+import { PICTURE_TYPES } from "./preview.js"
 import { Dialog } from "./dialog.js"
 import { h, isolated, type View } from "./dom.js"
 import type { Store } from "./messenger.js"
@@ -9,7 +10,8 @@ import { button, fileSize, icon } from "./widgets.js"
 
 export type Attachment = TimelineItem["attachments"][number]
 
-const PICTURE_TYPES = ["image/png", "image/jpeg", "image/gif", "image/webp"]
+const RETRY_MS = 2000
+const RETRY_MS_MAX = 30_000
 /** A larger picture is not downloaded until the user asks for it. */
 const PICTURE_BYTES = 10_000_000
 /** How long a browser gets to start saving a file. */
@@ -17,11 +19,19 @@ const SAVING_MS = 10_000
 
 const nameOf = ({ filename }: Attachment) => filename || "attachment"
 
+/** The sender chooses the proportions, so they are limited. */
+function layout(picture: Picture | undefined, withPreview: boolean): string {
+  if (!picture) return ""
+  const { width, height, preview, previewType } = picture
+  const image = withPreview && preview.length > 0 ? `url(data:${previewType};base64,${btoa(String.fromCharCode(...preview))})` : "none"
+  return `aspect-ratio: ${Math.min(Math.max(width / height, 0.75), 3)}; background-image: ${image}`
+}
+
 /** The files of one timeline. A picture is in memory only while it is on or near the screen. */
 export class Attachments {
   readonly #store: Store
   readonly #pictures = new Map<string, Attachment>()
-  readonly #loaded = new Map<string, { transfer: AbortController; url?: string }>()
+  readonly #loaded = new Map<string, { transfer: AbortController; url?: string; isLate?: boolean }>()
   readonly #failed = new Set<string>()
   readonly #saving = new Set<string>()
   #observed = new Set<HTMLElement>()
@@ -31,7 +41,7 @@ export class Attachments {
     this.#store = store
   }
 
-  view(key: string, attachment: Attachment, tabindex: number): View {
+  view(key: string, attachment: Attachment, picture: Picture | undefined, tabindex: number): View {
     const name = nameOf(attachment)
     if (!PICTURE_TYPES.includes(attachment.contentType) || attachment.size > PICTURE_BYTES || this.#failed.has(key)) {
       const detail = this.#saving.has(key) ? "Downloading …" : `${this.#failed.has(key) ? "No preview · " : ""}${fileSize(attachment.size)}`
@@ -41,7 +51,7 @@ export class Attachments {
     this.#pictures.set(key, attachment)
     const image = () => {
       const src = this.#loaded.get(key)?.url
-      return src ? h("img", { src, alt: name, onerror: () => this.#fail(key) }) : h("small", {}, "Loading the picture …")
+      return src ? h("img", { src, alt: name, onerror: () => this.#fail(key) }) : h("small", {}, this.#loaded.get(key)?.isLate ? "The picture has not arrived yet" : "Loading the picture …")
     }
     const enlarge = () =>
       new Dialog(isolated(name), () => [
@@ -52,7 +62,7 @@ export class Attachments {
           button("Download", () => this.#save(key, attachment)),
         ),
       ])
-    return button(image(), enlarge, { key, class: "picture", "data-picture": key, tabindex })
+    return button(image(), enlarge, { key, class: "picture", "data-picture": key, style: layout(picture, !this.#loaded.get(key)?.url), tabindex })
   }
 
   /** Follows the pictures that the last redraw has added to `scroller` or removed from it. */
@@ -87,11 +97,25 @@ export class Attachments {
     if (!attachment || this.#loaded.has(key)) return
     const transfer = new AbortController()
     this.#loaded.set(key, { transfer })
-    const bytes = await this.#store.download(attachment, { signal: transfer.signal }).catch(() => undefined)
+    const bytes = await this.#download(key, attachment, transfer)
     if (transfer.signal.aborted) return
     if (!bytes || bytes.length > PICTURE_BYTES) return this.#fail(key)
     this.#loaded.set(key, { transfer, url: URL.createObjectURL(new Blob([bytes], { type: attachment.contentType })) })
     redraw()
+  }
+
+  /** A picture from the other side of the link arrives after its message. */
+  async #download(key: string, attachment: Attachment, transfer: AbortController): Promise<Uint8Array<ArrayBuffer> | undefined> {
+    for (let pause = RETRY_MS; ; pause = Math.min(1.5 * pause, RETRY_MS_MAX)) {
+      try {
+        return await this.#store.download(attachment, { signal: transfer.signal })
+      } catch (error) {
+        if (transfer.signal.aborted || !(error instanceof ConcordatError && error.isTemporary)) return undefined
+      }
+      this.#loaded.set(key, { transfer, isLate: true })
+      redraw()
+      await new Promise((resolve) => setTimeout(resolve, pause))
+    }
   }
 
   #fail(key: string): void {

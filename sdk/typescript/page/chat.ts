@@ -84,7 +84,7 @@ export class Chat {
     this.#open ??= { timeline: new Timeline(this.#messenger, group, conversation), backlog: new Backlog() }
     const { timeline, backlog } = this.#open
     if (this.#composers.size === 0) afterDraw(() => document.activeElement === document.body && focus("text"))
-    const composer = this.#composers.get(openId) ?? new Composer(this.#messenger)
+    const composer = this.#composers.get(openId) ?? new Composer()
     this.#composers.set(openId, composer)
     const onPosted = () => {
       timeline.toEnd()

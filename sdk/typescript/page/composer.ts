@@ -1,36 +1,21 @@
 // The field for a new message, with what it replies to, edits or attaches. It outlives its view, so each conversation keeps a draft.
-import type { Group, TimelineItem } from "@concordat/client"
-import type { Attachment } from "./attachments.js"
+import { type Group, MAX_ATTACHMENT_BYTES, type TimelineItem } from "@concordat/client"
 import { type Child, element, h, isolated, type View } from "./dom.js"
 import { summary } from "./list.js"
-import type { Messenger } from "./messenger.js"
+import { describe } from "./preview.js"
 import { afterDraw, focus, redraw } from "./screen.js"
 import { complain } from "./toasts.js"
-import { type Icon, icon, iconButton } from "./widgets.js"
-
-interface Upload {
-  readonly name: string
-  readonly transfer: AbortController
-  /** `undefined` if the upload has failed or was cancelled. */
-  readonly result: Promise<Attachment | undefined>
-  fraction: number
-}
+import { fileSize, type Icon, icon, iconButton } from "./widgets.js"
 
 const strip = (name: Icon, title: Child, detail: Child, cancel: View): View =>
   h("div", { class: "strip" }, icon(name), h("div", { class: "grow" }, h("b", { class: "clipped" }, title), detail), cancel)
 
 export class Composer {
-  readonly #messenger: Messenger
   #text = ""
   #replyTo: TimelineItem | undefined
   /** `draft` is the text that returns after the edit. */
   #editing: { id: string; draft: string } | undefined
-  #upload: Upload | undefined
-  #isWaitingForUpload = false
-
-  constructor(messenger: Messenger) {
-    this.#messenger = messenger
-  }
+  #file: File | undefined
 
   reply(item: TimelineItem): void {
     this.#stopEditing()
@@ -59,7 +44,6 @@ export class Composer {
       dir: "auto",
       "aria-label": "Message",
       placeholder: "Write a message",
-      readonly: this.#isWaitingForUpload,
       oninput: ({ target }) => {
         this.#text = (target as HTMLTextAreaElement).value
       },
@@ -92,7 +76,7 @@ export class Composer {
   }
 
   #strips(): Child {
-    const [replyTo, upload] = [this.#replyTo, this.#upload]
+    const [replyTo, file] = [this.#replyTo, this.#file]
     const cancel = (label: string) => iconButton("close", label, () => this.#cancel())
     if (this.#editing) return strip("edit", "Editing your message", h("small", {}, "Enter saves, Escape cancels"), cancel("Cancel the edit"))
     return [
@@ -103,11 +87,11 @@ export class Composer {
           h("small", { class: "clipped" }, isolated(summary(replyTo))),
           cancel("Cancel the reply"),
         ),
-      upload &&
+      file &&
         strip(
           "file",
-          isolated(upload.name),
-          h("progress", { value: upload.fraction, "aria-label": "Upload" }),
+          isolated(file.name),
+          h("small", {}, fileSize(file.size)),
           iconButton("close", "Remove the file", () => this.#detach()),
         ),
     ]
@@ -126,59 +110,37 @@ export class Composer {
   }
 
   #detach(): void {
-    this.#upload?.transfer.abort()
-    this.#upload = undefined
+    this.#file = undefined
     focus("text")
   }
 
-  /** The upload starts at once, while the user writes a caption. */
   #attach(file: File | undefined): void {
     if (!file || this.#editing) return
-    this.#detach()
-    const transfer = new AbortController()
-    const progress = { fraction: 0 }
-    const onProgress = (done: number, total: number) => {
-      progress.fraction = total > 0 ? done / total : 1
-      redraw()
-    }
-    const result = this.#messenger.store.upload(file, { signal: transfer.signal, onProgress }).catch((error) => {
-      if (transfer.signal.aborted) return undefined
-      this.#upload = undefined
-      complain(error)
-      redraw()
-      return undefined
-    })
-    this.#upload = Object.assign(progress, { name: file.name, transfer, result })
+    if (file.size > MAX_ATTACHMENT_BYTES) complain(new Error(`A file can have up to ${fileSize(MAX_ATTACHMENT_BYTES)}.`))
+    else this.#file = file
+    focus("text")
   }
 
   async #submit(group: Group, onPosted: () => void): Promise<void> {
-    const [text, editing, upload] = [this.#text.trim(), this.#editing, this.#upload]
-    if (this.#isWaitingForUpload || !(text || (upload && !editing))) return
+    const [text, editing, file] = [this.#text.trim(), this.#editing, this.#file]
+    if (!(text || (file && !editing))) return
     if (editing) {
       this.#stopEditing()
       redraw()
       return group.edit(editing.id, text).then(() => {}, complain)
     }
-    const attachments: Attachment[] = []
-    if (upload) {
-      this.#isWaitingForUpload = true
-      redraw()
-      const attachment = await upload.result
-      this.#isWaitingForUpload = false
-      if (!attachment || upload.transfer.signal.aborted) return redraw()
-      attachments.push(attachment)
-    }
     const replyTo = this.#replyTo
     this.#text = ""
-    this.#replyTo = this.#upload = undefined
+    this.#replyTo = this.#file = undefined
     redraw()
     try {
-      await group.post(text, { attachments, ...(replyTo && { replyTo: replyTo.id }) })
+      const files = file ? [{ data: file, picture: await describe(file) }] : []
+      await group.post(text, { files, ...(replyTo && { replyTo: replyTo.id }) })
       onPosted()
     } catch (error) {
       this.#text ||= text
       this.#replyTo ??= replyTo
-      this.#upload ??= upload
+      this.#file ??= file
       complain(error)
     }
     redraw()

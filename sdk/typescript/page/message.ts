@@ -98,7 +98,8 @@ export function message(item: TimelineItem, continues: boolean, context: Context
     ? h("p", { class: "text" }, h("i", {}, "Message deleted"))
     : [
         quote(item, context, tabindex),
-        item.attachments.map((attachment, index) => context.attachments.view(`${id}/${index}`, attachment, tabindex)),
+        item.attachments.map((attachment, index) => context.attachments.view(`${id}/${index}`, attachment, item.pictures[index], tabindex)),
+item.upload && h("progress", { max: item.upload.total, value: item.upload.done, "aria-label": "Upload" }),
         text && h("p", { class: "text", dir: "auto" }, text),
       ]
   return h(

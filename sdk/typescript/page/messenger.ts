@@ -26,7 +26,7 @@ export class Messenger {
     this.client = client
     this.#cluster = cluster
     this.common = new CommonGroup(client, person)
-    this.store = client.attachmentStore("attachments")
+    this.store = client.attachmentStore()
     this.openId = sessionStorage.getItem(KEY) ?? person.group
     collectNotices(client)
     client.subscribe(redraw)

@@ -1,14 +1,11 @@
-// An attachment store over HTTP. The core encrypts, verifies and decides the addresses, and this file transfers the bytes.
-import { concat, toBytes } from "./bytes.js"
-import type { Attachment, EncryptedFile, Request } from "./core/types.js"
-import { ConcordatError } from "./error.js"
+// Attachments and their stores. The core encrypts, verifies and decides the addresses.
+import type { Transport } from "@connectrpc/connect"
+import { text, whole } from "./arguments.js"
+import { toBytes } from "./bytes.js"
+import type { Attachment, EncryptedFile, PostedFile, Request } from "./core/types.js"
 import type { Token } from "./gateway.js"
-
-/** The largest file that can be attached: 32 MiB. */
-export const MAX_ATTACHMENT_BYTES = 32 * 1024 * 1024
-const TAG_BYTES = 16
-const CHUNK_BYTES = 64 * 1024
-const IDLE_MS = 60_000
+import { type Send, send } from "./http.js"
+import { type Endpoint, gatewayStore, get, MAX_ATTACHMENT_BYTES, put, type TransferOptions, tooLarge } from "./transfers.js"
 
 /** The name and type of a file. */
 export interface FileOptions {
@@ -18,140 +15,106 @@ export interface FileOptions {
   readonly contentType?: string
 }
 
-/** How to follow and cancel an upload or download. */
-export interface TransferOptions {
-  /** Receives the number of bytes that were transferred, and their total. */
-  readonly onProgress?: (done: number, total: number) => void
-  /** Cancels the transfer, which then fails with the signal's reason. */
-  readonly signal?: AbortSignal
+/** What a timeline needs to lay out a picture before it is downloaded. */
+export interface NewPicture {
+  /** In pixels. */
+  readonly width: number
+  /** In pixels. */
+  readonly height: number
+  /** A JPEG, PNG, WebP or GIF of up to 4000 bytes. */
+  readonly preview?: Uint8Array | Blob | undefined
+  /** Default: the type of a `Blob`. */
+  readonly previewType?: string | undefined
+}
+
+/** A file that waits in the outbox with its post. */
+export interface NewFile extends FileOptions {
+  /** Up to 32 MiB. */
+  readonly data: Uint8Array | Blob
+  /** Its size in pixels and its preview, if it is a picture. */
+  readonly picture?: NewPicture | undefined
 }
 
 type Ask = <T>(request: Request) => Promise<T>
-type Transfer = { readonly headers: Record<string, string>; readonly signal: AbortSignal; readonly onProgress: (done: number, total: number) => void }
 
-const tooLarge = () => new ConcordatError("TOO_LARGE", `an attachment has at most ${MAX_ATTACHMENT_BYTES} bytes: send a smaller file, or a link`)
-
-/** @internal */
-export async function encrypt(ask: Ask, file: Uint8Array | Blob, options: FileOptions): Promise<EncryptedFile> {
+async function read(file: Uint8Array | Blob, options: FileOptions) {
   const blob: Partial<File> = file instanceof Blob ? file : {}
   if ((blob.size ?? 0) > MAX_ATTACHMENT_BYTES) throw tooLarge()
   const { filename = blob.name ?? "", contentType = blob.type || "application/octet-stream" } = options
   const data = file instanceof Blob ? new Uint8Array(await file.arrayBuffer()) : toBytes(file)
   if (data.length > MAX_ATTACHMENT_BYTES) throw tooLarge()
-  return ask({ type: "encryptAttachment", data, filename, contentType })
+  return { data, filename: text(filename, "`filename`"), contentType: text(contentType, "`contentType`") }
 }
 
-/** The HTTP store that an app keeps its attachments in. It sees only ciphertext. `client.attachmentStore` returns one. */
+/** @internal */
+export async function encrypt(ask: Ask, file: Uint8Array | Blob, options: FileOptions): Promise<EncryptedFile> {
+  return ask({ type: "encryptAttachment", ...(await read(file, options)) })
+}
+
+/** @internal */
+export async function toPosted(given: NewFile | Blob): Promise<PostedFile> {
+  const { data, picture, ...options }: NewFile = given instanceof Blob ? { data: given } : { ...given }
+  const preview = await read(picture?.preview ?? new Uint8Array(), picture?.previewType ? { contentType: picture.previewType } : {})
+  const side = (pixels: number) => whole(pixels, 2 ** 31)
+  return {
+    ...(await read(data, options)),
+    picture: picture && { width: side(picture.width), height: side(picture.height), preview: preview.data, previewType: preview.contentType },
+  }
+}
+
+const absolute = (url: string) => (typeof location === "undefined" ? url : new URL(url, location.href).href)
+
+/** @internal */
+export function atGateway(gateway: string, headers: Endpoint["headers"], through: Send = send): Endpoint {
+  return { url: absolute(`${gateway.replace(/\/+$/, "")}/attachments`), headers, send: through }
+}
+
+/** @internal */
+export function ownStore(url: string, token: Token | undefined): Endpoint {
+  return {
+    url: absolute(url),
+    async headers() {
+      const current = typeof token === "function" ? await token() : token
+      return current ? { authorization: `Bearer ${current.trim()}` } : {}
+    },
+    // Only its status counts.
+    async send(...request) {
+      const answer = await send(...request)
+      return { ...answer, header: (name) => (name === "content-length" ? answer.header(name) : undefined) }
+    },
+  }
+}
+
+/** An HTTP store of attachments: the gateway's, or the app's own. It sees only ciphertext. `client.attachmentStore` returns one. */
 export class AttachmentStore {
   readonly #ask: Ask
-  readonly #url: string
-  readonly #token: Token | undefined
+  readonly #own: Endpoint | undefined
+  readonly #transport: Transport | undefined
 
   /** @internal */
-  constructor(ask: Ask, url: string, token: Token | undefined) {
+  constructor(ask: Ask, own: Endpoint | undefined, transport: Transport | undefined) {
     this.#ask = ask
-    this.#url = typeof location === "undefined" ? url : new URL(url, location.href).href
-    this.#token = token
+    this.#own = own
+    this.#transport = transport
   }
 
   /** Encrypts and uploads a file. Pass the result to `group.post`. */
   async upload(file: Uint8Array | Blob, options: FileOptions & TransferOptions = {}): Promise<Attachment> {
     const { attachment, ciphertext } = await encrypt(this.#ask, file, options)
-    const url = await this.#address(attachment)
-    await this.#transfer(options, async (transfer) => {
-      check(await (typeof XMLHttpRequest === "undefined" ? putByFetch : putByXhr)(url, ciphertext as Uint8Array<ArrayBuffer>, transfer))
-      transfer.onProgress(ciphertext.length, ciphertext.length)
-    })
-    return { ...attachment, url }
+    const [store, url] = await this.#locate(attachment)
+    await put(store, url, ciphertext, options)
+    return { ...attachment, url: this.#own ? url : `/attachments/${attachment.hash}` }
   }
 
   /** Downloads a file from this store, whatever address its sender has named, and returns it once it is verified. */
   async download(attachment: Attachment, options: TransferOptions = {}): Promise<Uint8Array<ArrayBuffer>> {
-    const url = await this.#address(attachment)
-    const ciphertext = await this.#transfer(options, (transfer) => get(url, attachment.size, transfer))
-    return this.#ask({ type: "decryptAttachment", attachment, ciphertext })
+    const [store, url] = await this.#locate(attachment)
+    const queued = this.#own ? undefined : await this.#ask<Uint8Array | undefined>({ type: "queuedFile", attachment })
+    return this.#ask({ type: "decryptAttachment", attachment, ciphertext: queued ?? (await get(store, url, attachment.size, options)) })
   }
 
-  #address(attachment: Attachment): Promise<string> {
-    return this.#ask({ type: "storeAddress", store: this.#url, attachment })
+  async #locate(attachment: Attachment): Promise<[Endpoint, string]> {
+    const store = this.#own ?? gatewayStore(this.#transport, { "concordat-device": await this.#ask({ type: "deviceHeader" }) })
+    return [store, await this.#ask({ type: "storeAddress", store: store.url, attachment })]
   }
-
-  async #transfer<T>({ onProgress, signal }: TransferOptions, run: (transfer: Transfer) => Promise<T>): Promise<T> {
-    const token = typeof this.#token === "function" ? await this.#token() : this.#token
-    signal?.throwIfAborted()
-    const stop = new AbortController()
-    const abort = () => stop.abort()
-    signal?.addEventListener("abort", abort)
-    let idle = setTimeout(abort, IDLE_MS)
-    const progress = (done: number, total: number) => {
-      if (stop.signal.aborted) return
-      clearTimeout(idle)
-      idle = setTimeout(abort, IDLE_MS)
-      onProgress?.(done, total)
-    }
-    try {
-      return await run({ headers: token ? { authorization: `Bearer ${token.trim()}` } : {}, signal: stop.signal, onProgress: progress })
-    } catch (cause) {
-      signal?.throwIfAborted()
-      if (cause instanceof ConcordatError) throw cause
-      const message = "the attachment store cannot be reached, or redirects: check its address, the network and, in a browser, its CORS headers"
-      throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, {}, true, 0, { cause })
-    } finally {
-      abort()
-      clearTimeout(idle)
-      signal?.removeEventListener("abort", abort)
-    }
-  }
-}
-
-function check(status: number): void {
-  if (status >= 200 && status < 300) return
-  const message = `the attachment store has answered ${status}: check its address, its token and its limits`
-  throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, {}, status >= 500 || status === 429)
-}
-
-async function get(url: string, size: number, { headers, signal, onProgress }: Transfer): Promise<Uint8Array> {
-  const response = await fetch(url, { headers, signal, redirect: "error" })
-  check(response.status)
-  const [reader, chunks] = [response.body?.getReader(), [] as Uint8Array[]]
-  let [done, total] = [0, Number(response.headers.get("content-length")) || size]
-  for (let read = await reader?.read(); read && !read.done; read = await reader?.read()) {
-    chunks.push(read.value)
-    done += read.value.length
-    total = Math.max(total, done)
-    if (total > MAX_ATTACHMENT_BYTES + TAG_BYTES) throw tooLarge()
-    onProgress(done, total)
-  }
-  return concat(chunks)
-}
-
-/** `fetch` reports no progress of an upload in a browser. */
-function putByXhr(url: string, body: Uint8Array<ArrayBuffer>, { headers, signal, onProgress }: Transfer): Promise<number> {
-  return new Promise((resolve, reject) => {
-    const request = new XMLHttpRequest()
-    request.open("PUT", url)
-    for (const [name, value] of Object.entries(headers)) request.setRequestHeader(name, value)
-    request.setRequestHeader("content-type", "application/octet-stream")
-    request.upload.onprogress = ({ loaded }) => onProgress(loaded, body.length)
-    // XMLHttpRequest follows redirects, after a 303 with a GET, so the status may be that of a sign-in page.
-    const isRedirected = () => request.responseURL && request.responseURL !== new URL(url).href
-    request.onload = () => (isRedirected() ? reject(new Error(`redirected to ${request.responseURL}`)) : resolve(request.status))
-    request.onerror = request.onabort = reject
-    signal.addEventListener("abort", () => request.abort())
-    request.send(body)
-  })
-}
-
-async function putByFetch(url: string, body: Uint8Array<ArrayBuffer>, { headers, signal, onProgress }: Transfer): Promise<number> {
-  let done = 0
-  const pull = (stream: ReadableStreamDefaultController) => {
-    onProgress(done, body.length)
-    if (done === body.length) return stream.close()
-    stream.enqueue(body.subarray(done, done + CHUNK_BYTES))
-    done = Math.min(done + CHUNK_BYTES, body.length)
-  }
-  // A service worker cannot stream a body over HTTP/1.1.
-  const content = typeof location === "undefined" ? { body: new ReadableStream({ pull }), duplex: "half" } : { body }
-  const all = { ...headers, "content-type": "application/octet-stream", "content-length": String(body.length) }
-  return (await fetch(url, { method: "PUT", headers: all, signal, redirect: "error", ...content })).status
 }

@@ -6,7 +6,9 @@ import { loadPacked } from "./core/packed.js"
 import type { Tell } from "./core/protocol.js"
 import { share } from "./core/tabs.js"
 import { requireSecureContext } from "./error.js"
-import { identify } from "./gateway.js"
+import { credentials, identify } from "./gateway.js"
+import { atGateway } from "./attachments.js"
+import { gatewayStores } from "./transfers.js"
 import { IndexedDbStore } from "./indexeddb-store.js"
 import type { ClientOptions } from "./options.js"
 import { checkKeyIsGiven, seal, unseal } from "./sealed-store.js"
@@ -30,6 +32,7 @@ export async function connect(options: ConnectOptions): Promise<Client> {
   if (options.stateKey !== undefined) requireSecureContext("an encrypted state")
   if (options.engine) requireSecureContext("a client on ts-mls")
   const transport = createGrpcWebTransport({ baseUrl: gateway, interceptors: [identify(id, token)] })
+  gatewayStores.set(transport, atGateway(gateway, () => credentials(id, token)))
   if (typeof state !== "string") return Client.open(state, transport, options)
   // A tab that joins another tab's client opens no store.
   checkKeyIsGiven(options.stateKey, options.requireEncryptedState)
@@ -51,5 +54,5 @@ export async function connect(options: ConnectOptions): Promise<Client> {
     })
     return Host.open(sealed, transport, options, tell, abandoned)
   }
-  return Client.onCore(options, (tell) => share(state, options, tell, lead))
+  return Client.onCore(options, (tell) => share(state, options, tell, lead), transport)
 }

@@ -4,7 +4,7 @@ import type { Transport } from "@connectrpc/connect"
 import { IdentitySchema } from "../gen/concordat/client/v1/state_pb.js"
 import { hasCore } from "../wasm/index.js"
 import { optionalText, text } from "./arguments.js"
-import { AttachmentStore, encrypt, type FileOptions } from "./attachments.js"
+import { AttachmentStore, encrypt, type FileOptions, ownStore } from "./attachments.js"
 import { toBytes } from "./bytes.js"
 import { Groups } from "./core/groups.js"
 import { Host } from "./core/host.js"
@@ -95,6 +95,7 @@ export class Client {
   #disconnect: (() => void) | undefined
   /** The store that the app has given, which stays open during a pause. */
   #kept: Store | undefined
+  #transport: Transport | undefined
   #closing: Promise<void> | undefined
 
   private constructor(backend: Backend) {
@@ -130,7 +131,7 @@ export class Client {
         if (options.device !== undefined || options.invitations === "ask") throw needsCore("`device` or `invitations`")
         client = new Client(await (await import("./legacy/client.js")).Client.open(store, transport, options, closed))
       } else {
-        client = await Client.onCore(options, async (tell) => Host.open(await nextStore(), transport, options, tell))
+        client = await Client.onCore(options, async (tell) => Host.open(await nextStore(), transport, options, tell), transport)
         client.#kept = reopen ? undefined : store
         closed.signal.addEventListener("abort", () => client.close().catch(() => {}))
       }
@@ -144,9 +145,11 @@ export class Client {
   }
 
   /** @internal */
-  static async onCore(options: ClientOptions, open: (tell: Tell) => Promise<Core>): Promise<Client> {
+  static async onCore(options: ClientOptions, open: (tell: Tell) => Promise<Core>, transport?: Transport): Promise<Client> {
     check(options)
-    return new Client(await Groups.open(clientIdOf(options), open))
+    const client = new Client(await Groups.open(clientIdOf(options), open))
+client.#transport = transport
+return client
   }
 
   /** This client's id. */
@@ -237,9 +240,10 @@ export class Client {
     return this.#ask("search()", searchRequest(undefined, text, options))
   }
 
-  /** The store at `url`, which takes `PUT` and `GET` of `url/HASH`. `token` is sent as a bearer token. */
-  attachmentStore(url: string, { token }: { readonly token?: Token } = {}): AttachmentStore {
-    return new AttachmentStore((request) => this.#ask("attachmentStore()", request), text(url, "the address of a store"), token)
+  /** The gateway's store, with this client's credentials. Or the store at `url`, which takes `PUT` and `GET` of `url/HASH`. `token` is sent as a bearer token. */
+  attachmentStore(url?: string, { token }: { readonly token?: Token } = {}): AttachmentStore {
+    const own = url === undefined ? undefined : ownStore(text(url, "the address of a store"), token)
+    return new AttachmentStore((request) => this.#ask("attachmentStore()", request), own, this.#transport)
   }
 
   /** Encrypts a file under a new key, for an app that uploads it by itself. */

@@ -10,12 +10,17 @@ const LONGEST_PAUSE_MS = 5_000
 /** A stream that has been silent for so long is opened again, because not every network says when it is gone. */
 export const SILENCE_MS = 5 * 60_000
 
-/** Names the client in every call. Without a token the gateway has to be one for development, which believes the name. */
+/** The header that names the client. Without a token the gateway has to be one for development, which believes the name. */
+export async function credentials(id: string | Uint8Array, token: Token | undefined): Promise<Record<string, string>> {
+  if (token === undefined) return { "concordat-client-bin": btoa(String.fromCharCode(...toBytes(id))).replace(/=+$/, "") }
+  return { authorization: `Bearer ${(typeof token === "string" ? token : await token()).trim()}` }
+}
+
+/** Names the client in every call. */
 export function identify(id: string | Uint8Array, token: Token | undefined): Interceptor {
-  const name = btoa(String.fromCharCode(...toBytes(id))).replace(/=+$/, "")
+  const bytes = toBytes(id)
   return (next) => async (request) => {
-    if (token === undefined) request.header.set("concordat-client-bin", name)
-    else request.header.set("authorization", `Bearer ${(typeof token === "string" ? token : await token()).trim()}`)
+    for (const [name, value] of Object.entries(await credentials(bytes, token))) request.header.set(name, value)
     return next(request)
   }
 }

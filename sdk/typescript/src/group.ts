@@ -1,3 +1,4 @@
+import type { NewFile } from "./attachments.js"
 import type { Attachment, GroupKind, MemberKey, QueuedChange, QueuedMessage, SearchPage, TimelineItem, TimelinePage } from "./core/types.js"
 import type { ChatMessage, KeyChange } from "./events.js"
 import type { Rights, Role, Roles } from "./people.js"
@@ -45,6 +46,8 @@ export interface PostOptions {
   readonly expiresInMs?: number | undefined
   /** Files that were uploaded before. */
   readonly attachments?: readonly Attachment[] | undefined
+  /** Files for the gateway's store. They wait in the outbox with the post, whose `upload` shows the progress. */
+  readonly files?: readonly (NewFile | Blob)[] | undefined
 }
 
 /** Which part of a timeline to load. Pass at most one of `before`, `after`, `around` and `firstUnread`. The default is the newest page. */

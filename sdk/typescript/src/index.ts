@@ -1,5 +1,6 @@
 // What both entries share; see node.ts and browser.ts.
-export { type AttachmentStore, type FileOptions, MAX_ATTACHMENT_BYTES, type TransferOptions } from "./attachments.js"
+export type { AttachmentStore, FileOptions, NewFile, NewPicture } from "./attachments.js"
+export { MAX_ATTACHMENT_BYTES, type TransferOptions } from "./transfers.js"
 export { Client, type PushSubscription } from "./client.js"
 export type {
   Attachment,
@@ -10,6 +11,8 @@ export type {
   ErrorReason,
   Failure,
   FoundItem,
+  Picture,
+  UploadProgress,
   Quote,
   Reaction,
   SearchPage,

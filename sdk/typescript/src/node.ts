@@ -4,7 +4,10 @@ import { resolve } from "node:path"
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node"
 import { Client } from "./client.js"
 import { FileStore } from "./file-store.js"
-import { identify } from "./gateway.js"
+import { credentials, identify } from "./gateway.js"
+import { atGateway } from "./attachments.js"
+import { gatewayStores } from "./transfers.js"
+import { sendOver } from "./http2.js"
 import type { ClientOptions } from "./options.js"
 import type { Store } from "./store.js"
 
@@ -35,6 +38,7 @@ export async function connect(options: ConnectOptions): Promise<Client> {
     Object.fromEntries(Object.entries({ ca, cert, key }).map(([name, value]) => [name, value && Buffer.from(value)]))
   const sessionManager = new Http2SessionManager(gateway, { pingIntervalMs: PING_MS }, gateway.startsWith("https:") ? pem(options) : {})
   const transport = createGrpcTransport({ baseUrl: gateway, interceptors: [identify(id, token)], sessionManager })
+  gatewayStores.set(transport, atGateway(gateway, () => credentials(id, token), sendOver(sessionManager)))
   // Every stream and pause of every group listens to it, which Node.js would take for a leak.
   const closed = new AbortController()
   setMaxListeners(Number.POSITIVE_INFINITY, closed.signal)

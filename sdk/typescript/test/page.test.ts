@@ -165,7 +165,6 @@ test("every window is a person in the common group, and a reload changes nothing
 
 test("a picture is shown while its conversation is open, and is answered with a quote", async () => {
   await attach(carla, "lighthouse.png", "image/png", await photo())
-  await carla.locator('progress[aria-label="Upload"][value="1"]').waitFor()
   await say(carla, "The lighthouse this morning")
   await loaded(bob.getByRole("img", { name: "lighthouse.png" }))
   await button(bob, "lighthouse.png").click()
@@ -252,6 +251,25 @@ test("both sites talk during a cut, and the backlog drains afterwards", async ()
   await ann.locator("g.branch, #tree .said:not(.read)").first().waitFor({ state: "detached" })
   await ann.getByText("north + south").waitFor()
   for (const page of [ann, bob, carla]) assert.deepEqual(await page.locator(".toast").allTextContents(), [])
+})
+
+test("a picture is sent on each side of a cut, and both arrive after the heal", async () => {
+  await setLink("cut")
+  const shown = (page: Page, text: string) => loaded(message(page, text).getByRole("img", { name: "lighthouse.png" }))
+  for (const [page, text] of [[ann, "Seen from the pier"], [bob, "Seen from the deck"]] as const) {
+    await attach(page, "lighthouse.png", "image/png", await photo())
+    await say(page, text)
+    await shown(page, text)
+  }
+  await message(bob, "Seen from the deck", ".provisional").waitFor()
+  await shown(carla, "Seen from the pier")
+  assert.equal(await message(ann, "Seen from the deck").count(), 0)
+  // Carla's downloads fail for now, so she sees the preview.
+  await carla.route("**/attachments/*", (route) => route.abort())
+  await setLink("restored")
+  await message(carla, "Seen from the deck").locator('.picture[style*="data:image/jpeg"]').getByText("has not arrived yet").waitFor()
+  await carla.unrouteAll()
+  await Promise.all([shown(ann, "Seen from the deck"), shown(carla, "Seen from the deck"), shown(bob, "Seen from the pier")])
 })
 
 test("messages are edited, deleted and reacted to", async () => {

@@ -333,3 +333,31 @@ test("a client on ts-mls receives a post as its bytes, and continues", async (t)
     ["a post", "plain"],
   )
 })
+
+for (const kind of ["mls", "demls", "dimls"] as const) {
+  test(`a file of a post in a ${kind} group waits in the outbox, survives a restart, and goes to the gateway's store`, async (t) => {
+    const [state, bob] = [join(await newFolder(), "state"), await newPerson(t)]
+    const first = await newPerson(t, 600, { state, ...(kind !== "dimls" && { device: "phone" }) })
+    const { id: groupId } = await first.create({ kind, members: [bob.id] })
+    if (kind === "dimls") await bob.joinDimls()
+    await first.close()
+    const again = { state, id: first.person, token: await gateway.token(first.person, 600), ...(first.device && { device: first.device }) }
+    const offline = await newPerson(t, 600, { ...again, gateway: "https://127.0.0.1:1" })
+    const data = new Uint8Array(kind === "mls" ? MAX_ATTACHMENT_BYTES : 300_000).fill(7)
+    const picture = { width: 4, height: 3, preview: Uint8Array.of(1, 2), previewType: "image/png" }
+    const group = offline.group(groupId) ?? assert.fail()
+    await assert.rejects(group.post("", { files: [{ data: picture.preview, picture: { ...picture, previewType: "image/svg+xml" } }] }), { reason: "MALFORMED" })
+    const id = await group.post("look", { files: [{ data, picture }] })
+    const queued = (await group.item(id)) ?? assert.fail()
+    const attachment = queued.attachments[0] ?? assert.fail()
+    assert.deepEqual(queued.upload, { done: 0, total: data.length + 16 })
+    assert.equal(Buffer.compare(await offline.attachmentStore().download(attachment), data), 0)
+    await assert.rejects(bob.attachmentStore().download(attachment), { reason: "ATTACHMENT_UNAVAILABLE", isTemporary: true, facts: { cause: "NOT_FOUND" } })
+    await offline.close()
+    const arrived = bob.once("message")
+    await newPerson(t, 600, again)
+    await arrived
+    assert.deepEqual((await bob.group(groupId)?.item(id))?.pictures, [picture])
+    assert.equal(Buffer.compare(await bob.attachmentStore().download(attachment), data), 0)
+  })
+}

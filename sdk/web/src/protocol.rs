@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use mls_client::app::{
     Attachment, ConnectionState, Conversation, Device, EncryptedFile, EventKind, FoundItem, GroupKind,
-    GroupState, MemberKey, MessageInfo, QueuedChange, QueuedMessage, SearchPage, TimelineDiff, TimelineItem,
-    TimelinePage,
+    GroupState, MemberKey, MessageInfo, Picture, QueuedChange, QueuedMessage, SearchPage, TimelineDiff,
+    TimelineItem, TimelinePage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -95,6 +95,10 @@ pub(crate) enum Request {
         attachment: Attachment,
         ciphertext: Bytes,
     },
+    QueuedFile {
+        attachment: Attachment,
+    },
+    DeviceHeader,
     StoreAddress {
         store: String,
         attachment: Attachment,
@@ -214,6 +218,7 @@ pub(crate) enum Action {
         thread: Option<String>,
         expires_in_ms: Option<u64>,
         attachments: Vec<Attachment>,
+        files: Vec<PostedFile>,
     },
     React {
         id: String,
@@ -346,6 +351,16 @@ pub(crate) enum Reply {
     Hits(SearchPage),
     Found(Vec<FoundItem>),
     File(EncryptedFile),
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PostedFile {
+    pub(crate) data: Bytes,
+    pub(crate) filename: String,
+    pub(crate) content_type: String,
+    pub(crate) picture: Option<Picture>,
 }
 
 /// The fields of a `ConcordatError`.

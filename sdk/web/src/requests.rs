@@ -48,6 +48,10 @@ pub(crate) async fn answer(app: &App, kept_messages: usize, request: Request) ->
         Request::DecryptAttachment { attachment, ciphertext } => {
             Reply::Bytes(app::decrypt_attachment(&attachment, &ciphertext)?.into())
         }
+        Request::QueuedFile { attachment } => {
+            app.queued_file(&attachment)?.map_or(Reply::Done, |file| Reply::Bytes(file.into()))
+        }
+        Request::DeviceHeader => app.device_header().map_or(Reply::Done, Reply::Text),
         Request::StoreAddress { store, attachment } => Reply::Text(app::store_address(&store, &attachment)?),
         Request::ExportHistory { key, groups } => {
             Reply::Bytes(app.export_history(&key, groups.map(handles).transpose()?.as_deref())?.into())
@@ -127,9 +131,16 @@ async fn in_group(group: &Group, kept_messages: usize, action: Action) -> Result
         Action::Rename { name } => group.rename(&name).await.map(done)?,
         Action::SetRights { rights } => group.set_rights(parse_rights(&rights)?).await.map(done)?,
         Action::SetRole { person, role } => group.set_role(&person, parse_role(&role)?).await.map(done)?,
-        Action::Post { text, reply_to, thread, expires_in_ms, attachments } => {
+        Action::Post { text, reply_to, thread, expires_in_ms, attachments, files } => {
+            let files = files.into_iter().map(|file| {
+                app::NewFile::new(file.data, &file.filename, &file.content_type).with_picture(file.picture)
+            });
             let expires_in = expires_in_ms.map(Duration::from_millis);
-            Reply::Text(group.post(Post { text, reply_to, thread, expires_in, attachments }).await?)
+            Reply::Text(
+                group
+                    .post_files(Post { text, reply_to, thread, expires_in, attachments }, files.collect())
+                    .await?,
+            )
         }
         Action::React { id, emoji } => group.react(&id, &emoji).await.map(done)?,
         Action::Unreact { id, emoji } => group.unreact(&id, &emoji).await.map(done)?,

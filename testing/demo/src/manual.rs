@@ -13,8 +13,8 @@ use mls_client::{
     PushSubscription, Rights, Role,
     app::{
         Anchor, App, Attachment, AttachmentStore, Connect, ConnectionState, Delivery, Error, ErrorReason,
-        EventKind, Group, GroupKind, GroupStatus, Invitations, NewGroup, Page, Post, Search, TimelineItem,
-        TimelineQuery,
+        EventKind, Group, GroupKind, GroupStatus, Invitations, NewFile, NewGroup, Page, Picture, Post,
+        Search, TimelineItem, TimelineQuery,
     },
 };
 use tokio::time::{Instant, sleep};
@@ -497,7 +497,7 @@ async fn direct_conversations(world: &World) -> Result<()> {
 }
 
 async fn attachments(world: &World) -> Result<()> {
-    let Pair { group, theirs, .. } = world.pair(None).await?;
+    let Pair { app, group, theirs, .. } = world.pair(None).await?;
     let (store_url, token, file, mut percent) = (&world.store, "a token of the store", vec![7; 200_000], 0);
     let mut set_progress = |value| percent = value;
     // region: upload
@@ -509,14 +509,27 @@ async fn attachments(world: &World) -> Result<()> {
     // endregion
     show(format!("uploaded: {percent}%"));
     let item = arrived(&theirs, &id).await?;
-    // region: download
     for attachment in &item.attachments {
         let bytes = store.download(attachment, |_done, _total| {}).await?;
         show(format!("{}, {}, {} bytes", attachment.filename, attachment.content_type, bytes.len()));
     }
-    // endregion
     let rekeyed = Attachment { key: vec![0; 16].into(), ..item.attachments[0].clone() };
     show(format!("with another key: {}", reason_of(store.download(&rekeyed, |_, _| {}).await)));
+
+    let preview = vec![0; 900].into();
+    // region: post-files
+    let picture = Picture { width: 1600, height: 900, preview, preview_type: "image/jpeg".into() };
+    let photo = NewFile::new(file, "harbour.jpg", "image/jpeg").with_picture(picture);
+    let posted = group.post_files("The harbour", vec![photo]).await?;
+    // endregion
+    let received = arrived(&theirs, &posted).await?;
+    // region: download
+    for (attachment, layout) in received.attachments.iter().zip(&received.pictures) {
+        show(format!("{} pixels wide", layout.as_ref().map_or(0, |layout| layout.width)));
+        let bytes = app.attachment_store().download(attachment, |_done, _total| {}).await?;
+        show(format!("{}, {} bytes", attachment.filename, bytes.len()));
+    }
+    // endregion
     Ok(())
 }
 

@@ -122,7 +122,7 @@ impl Service {
     }
 
     /// Sets an environment variable from the next start on.
-    pub(crate) fn set_env(&self, key: &str, value: &str) {
+    pub fn set_env(&self, key: &str, value: &str) {
         self.spec.lock().env.insert(key.to_owned(), value.to_owned());
     }
 

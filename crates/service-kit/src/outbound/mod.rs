@@ -48,6 +48,19 @@ impl HttpClient {
         Self::build(network, ca, idle_max, false)
     }
 
+    /// Like [`new`](Self::new), for many large transfers at once. It speaks only HTTP/1.1, so a slow one holds up no other.
+    ///
+    /// # Errors
+    /// The file is not usable.
+    pub fn for_transfers(network: SharedNetwork, ca: Option<&Path>, idle_max: usize) -> Result<Self, TlsError> {
+        let mut tls = public_client(ca)?;
+        tls.alpn_protocols.clear();
+        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
+        let mut client = Client::builder(TokioExecutor::new());
+        client.pool_timer(TokioTimer::new()).pool_max_idle_per_host(idle_max).http1_max_buf_size(BUFFER_BYTES);
+        Ok(Self(client.build(connector.wrap_connector(Dialer(network)))))
+    }
+
     pub(crate) fn build(
         network: SharedNetwork,
         ca: Option<&Path>,
@@ -64,7 +77,6 @@ impl HttpClient {
             .wrap_connector(Dialer(network));
         let mut client = Client::builder(TokioExecutor::new());
         client.pool_timer(TokioTimer::new()).pool_max_idle_per_host(idle_max).http2_only(http2_only);
-        client.http1_max_buf_size(BUFFER_BYTES).http2_initial_stream_window_size(2 * BUFFER_BYTES as u32);
         Ok(Self(client.build(connector)))
     }
 

@@ -65,9 +65,11 @@ pub(super) struct Wanted {
 
 impl Wanted {
     pub(super) fn load(store: &Store) -> io::Result<Self> {
+        let begun = store.local.names(Source::Cluster.place().0)?;
         let parse = |name: &String| {
             let (hash, reader) = name.split_once('.')?;
-            Some((parse_hash(hash)?, Want::new(parse_hash(reader)?)))
+            let is_claimed = begun.iter().any(|name| name.starts_with(hash));
+Some((parse_hash(hash)?, Want { is_claimed, ..Want::new(parse_hash(reader)?) }))
         };
         let bound = const { NonZeroUsize::new(WANTED_MAX).expect("the bound is not zero") };
         Ok(Self {

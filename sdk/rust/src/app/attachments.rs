@@ -84,7 +84,7 @@ pub fn store_address(store: &str, attachment: &Attachment) -> Result<String, Err
     Ok(format!("{}/{}", store.trim_end_matches('/'), attachment.hash))
 }
 
-fn check(Attachment { key, nonce, hash, size, .. }: &Attachment) -> Result<(), Error> {
+pub(super) fn check(Attachment { key, nonce, hash, size, .. }: &Attachment) -> Result<(), Error> {
     let is_hash = hash.len() == 64 && hash.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
     if key.len() != KEY_BYTES || nonce.len() != NONCE_BYTES || !is_hash {
         return Err(Error::new(

@@ -1,6 +1,11 @@
-//! An attachment store over HTTP: `PUT` and `GET` of `STORE/HASH`.
+//! An attachment store over HTTP, the gateway's or the app's own: `PUT` and `GET` of `STORE/HASH`.
 
-use std::{convert::Infallible, fmt::Display, path::Path};
+use std::{
+    convert::Infallible,
+    fmt::Display,
+    path::Path,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -15,11 +20,14 @@ use service_kit::{net::tcp_network, outbound::HttpClient};
 use tokio::sync::watch;
 
 use super::{
-    Attachment, EncryptedFile, Error, ErrorReason,
+    App, Attachment, EncryptedFile, Error, ErrorReason, Inner,
     attachments::{MAX_CIPHERTEXT_BYTES, too_large},
-    decrypt_attachment, encrypt_attachment, store_address,
+    decrypt_attachment, encrypt_attachment,
+    files::at_gateway,
+    store_address,
 };
 use crate::{
+    CallError,
     limits::TRANSFER_TIMEOUT,
     runtime::{block, timeout},
 };
@@ -28,17 +36,38 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The store that an app keeps its attachments in. It sees only ciphertext. Redirects are not followed.
 #[derive(Clone)]
-pub struct AttachmentStore {
+pub struct AttachmentStore(Place);
+
+#[derive(Clone)]
+enum Place {
+    /// Weak, so that a store does not keep the state file open.
+    Gateway(Weak<Inner>),
+    Own(Box<OwnStore>),
+}
+
+#[derive(Clone)]
+struct OwnStore {
     url: String,
     token: Option<String>,
     client: HttpClient,
+}
+
+impl App {
+    /// The gateway's store, with this client's connection and credentials. It also returns the files that wait in the outbox.
+    pub fn attachment_store(&self) -> AttachmentStore {
+        AttachmentStore(Place::Gateway(Arc::downgrade(&self.0)))
+    }
 }
 
 impl AttachmentStore {
     /// `token` is sent as a bearer token. `ca` names a PEM file with the CAs to trust, in place of those of the system.
     pub fn new(url: &str, token: Option<&str>, ca: Option<&Path>) -> Result<Self, Error> {
         let client = HttpClient::new(tcp_network(), ca, 2).map_err(Error::malformed)?;
-        Ok(AttachmentStore { url: url.into(), token: token.map(|token| token.trim().into()), client })
+        Ok(AttachmentStore(Place::Own(Box::new(OwnStore {
+            url: url.into(),
+            token: token.map(|token| token.trim().into()),
+            client,
+        }))))
     }
 
     /// Encrypts and uploads a file of up to [`MAX_ATTACHMENT_BYTES`](crate::limits::MAX_ATTACHMENT_BYTES). `progress` gets the bytes that
@@ -50,8 +79,73 @@ impl AttachmentStore {
         content_type: &str,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<Attachment, Error> {
-        let EncryptedFile { mut attachment, ciphertext } =
-            block(|| encrypt_attachment(data, filename, content_type))?;
+        let file = block(|| encrypt_attachment(data, filename, content_type))?;
+        let total = file.ciphertext.len() as u64;
+        let mut steps = match &self.0 {
+            Place::Own(store) => return store.upload(file, progress).await,
+            Place::Gateway(app) => {
+                open(app)?.client().transport().put_file(&file.attachment.hash, None, file.ciphertext)
+            }
+        };
+        while let Some(sent) = steps.next().await {
+            progress(sent.map_err(of_gateway)?, total);
+        }
+        progress(total, total);
+        Ok(at_gateway(file.attachment))
+    }
+
+    /// Downloads a file from this store, whatever address its sender has named, and returns it once it is verified.
+    pub async fn download(
+        &self,
+        attachment: &Attachment,
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<Vec<u8>, Error> {
+        let app = match &self.0 {
+            Place::Own(store) => return store.download(attachment, progress).await,
+            Place::Gateway(app) => open(app)?,
+        };
+        let mut chunks = match app.queued_file(attachment)? {
+            Some(queued) => stream::iter([Ok(queued.into())]).boxed(),
+            None => app.client().transport().get_file(&attachment.hash),
+        };
+        drop(app);
+        let mut ciphertext = Vec::new();
+        while let Some(chunk) = chunks.next().await {
+            ciphertext.extend_from_slice(&chunk.map_err(of_gateway)?);
+            if ciphertext.len() > MAX_CIPHERTEXT_BYTES {
+                return Err(too_large());
+            }
+            progress(ciphertext.len() as u64, attachment.size.max(ciphertext.len() as u64));
+        }
+        block(|| decrypt_attachment(attachment, &ciphertext))
+    }
+}
+
+fn open(app: &Weak<Inner>) -> Result<App, Error> {
+    let closed = || {
+        Error::new(ErrorReason::AttachmentUnavailable, "the client of this store is closed; connect again")
+    };
+    app.upgrade().map(App).ok_or_else(closed)
+}
+
+fn of_gateway(error: CallError) -> Error {
+    let answer = error.store_cause().map(|_| error.message.clone());
+    match Error::from(error) {
+        error @ Error { reason: ErrorReason::DeviceRevoked | ErrorReason::Unauthenticated, .. } => error,
+        error => Error {
+            reason: ErrorReason::AttachmentUnavailable,
+            message: answer.unwrap_or(error.message),
+            ..error
+        },
+    }
+}
+
+impl OwnStore {
+    async fn upload(
+        &self,
+        EncryptedFile { mut attachment, ciphertext }: EncryptedFile,
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<Attachment, Error> {
         attachment.url = store_address(&self.url, &attachment)?;
         let (total, (taken, mut taken_bytes)) = (ciphertext.len(), watch::channel(0));
         // The original stays here, so the channel is still open when the body has been dropped.
@@ -81,8 +175,7 @@ impl AttachmentStore {
         Ok(attachment)
     }
 
-    /// Downloads a file from this store, whatever address its sender has named, and returns it once it is verified.
-    pub async fn download(
+    async fn download(
         &self,
         attachment: &Attachment,
         mut progress: impl FnMut(u64, u64),

@@ -31,6 +31,7 @@ mod conversations;
 mod diff;
 mod error;
 mod events;
+mod files;
 mod foreground;
 mod group;
 #[cfg(not(target_family = "wasm"))]
@@ -83,6 +84,7 @@ pub use self::{
     attachments::{EncryptedFile, decrypt_attachment, encrypt_attachment, store_address},
     error::Error,
     events::{Event, Events},
+    files::NewFile,
     group::Group,
     outcomes::{InviteOutcome, Outcome},
     posts::Post,

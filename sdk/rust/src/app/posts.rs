@@ -48,8 +48,13 @@ impl<T: Into<String>> From<T> for Post {
 impl Group {
     /// Puts a message into the outbox, and returns its id. The timeline shows it at once. [`flush`](Group::flush) waits until it is sent.
     pub async fn post(&self, post: impl Into<Post>) -> Result<String, Error> {
-        let (Post { text, reply_to, thread, expires_in, attachments }, client) =
-            (post.into(), self.app.client());
+        let (group, content) = self.compose_post(post.into()).await?;
+        Ok(group.write(content, false)?.to_string())
+    }
+
+    /// The content of a post, and the group of this conversation that it goes to.
+    pub(super) async fn compose_post(&self, post: Post) -> Result<(Group, Content), Error> {
+        let (Post { text, reply_to, thread, expires_in, attachments }, client) = (post, self.app.client());
         let files = attachments.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
         let part = compose(&text, files)
             .ok_or_else(|| Error::malformed("a post is empty; give it text or an attachment"))?;
@@ -65,7 +70,7 @@ impl Group {
         let mut content =
             Content { in_reply_to: replied.map(|replied| replied.id), topic, expires, ..group.content(part) };
         replied.into_iter().for_each(|replied| set_target(&mut content, replied));
-        Ok(group.write(content, false).await?.to_string())
+        Ok((group, content))
     }
 
     /// Adds a reaction of this person to a message. It sends no push notification.
@@ -167,7 +172,7 @@ impl Group {
             }
             let new_id = match content {
                 None => group.queue(message.body.clone(), message.is_quiet).map(|_| None)?,
-                Some(content) => Some(group.write(content, message.is_quiet).await?),
+                Some(content) => Some(group.write(content, message.is_quiet)?),
             };
             self.take_back(&message)?;
             if let Some(new_id) = new_id.filter(|new_id| *new_id != message.header.id) {
@@ -334,7 +339,7 @@ impl Group {
             (self.read(|timeline| Ok(timeline.reader.rows.reference_to(message)?))?, group.content(part));
         refer(&mut content, reference.id);
         set_target(&mut content, reference);
-        group.write(content, true).await.map(drop)
+        group.write(content, true).map(drop)
     }
 
     fn content(&self, part: Part) -> Content {
@@ -342,7 +347,7 @@ impl Group {
         Content::new(client.rng().bytes(), client.id().as_bytes(), &self.id, part)
     }
 
-    async fn write(&self, content: Content, is_quiet: bool) -> Result<MessageId, Error> {
+    pub(super) fn write(&self, content: Content, is_quiet: bool) -> Result<MessageId, Error> {
         let (client, encoded) = (self.app.client(), content.encode());
         let header = Header::of(&self.id, client.id().as_bytes(), &encoded);
         if header.kind == Kind::Ignored {

@@ -75,6 +75,34 @@ pub struct Attachment {
     pub aad: Bytes,
 }
 
+/// What a timeline needs to lay out a picture before it is downloaded. The sender has chosen all of its fields.
+#[cfg_attr(uniffi, uniffi::remote(Record))]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub struct Picture {
+    /// In pixels, from 1 to 65535.
+    pub width: u32,
+    /// In pixels, from 1 to 65535.
+    pub height: u32,
+    /// A small image of up to 4000 bytes, or empty.
+    pub preview: Bytes,
+    /// `image/jpeg`, `image/png`, `image/webp` or `image/gif`. Empty without a preview.
+    pub preview_type: String,
+}
+
+/// How far the files of a post are uploaded.
+#[cfg_attr(uniffi, uniffi::remote(Record))]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub struct UploadProgress {
+    /// The bytes that were sent.
+    pub done: u64,
+    /// The bytes of all its files.
+    pub total: u64,
+}
+
 /// The people who have reacted to a message with the same text.
 #[cfg_attr(uniffi, uniffi::remote(Record))]
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
@@ -151,6 +179,10 @@ pub struct TimelineItem {
     pub failure: Option<Failure>,
     /// Set if the item is no message. `sender` and `person` are then who has made the change, or empty if that is not known.
     pub change: Option<TimelineChange>,
+    /// For each of `attachments`, in the same order: its size in pixels and its preview, if the sender has given them.
+    pub pictures: Vec<Option<Picture>>,
+    /// Set while a post with queued files is in the outbox.
+    pub upload: Option<UploadProgress>,
 }
 
 /// What has changed in a group.

@@ -146,3 +146,14 @@ async fn the_list_of_conversations_costs_the_same_for_each_group_however_long_it
     let (few, many, long) = (steps(100, 5), steps(1000, 5), steps(100, 200));
     assert!(few > 0 && many <= few * 11 && long <= few * 11 / 10, "{few}, {many}, {long}");
 }
+
+#[tokio::test]
+async fn a_state_of_version_15_opens_with_its_queued_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("../store/samples/version-15.state")).unwrap();
+    let app = offline(Store::open(&path).unwrap(), "ann");
+    let item = app.groups().unwrap()[0].timeline(&Page::default()).unwrap().items.remove(0);
+    assert_eq!(item.upload, Some(UploadProgress { done: 0, total: 25 }));
+    assert_eq!(app.attachment_store().download(&item.attachments[0], |_, _| {}).await.unwrap(), b"a picture");
+}

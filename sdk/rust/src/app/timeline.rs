@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::{
     App, Delivery, Error, ErrorReason, Group, Quote, Reaction, TimelineChange, TimelineChangeKind,
-    TimelineItem, TimelinePage, safe, whose,
+    TimelineItem, TimelinePage, UploadProgress, files::pictures, safe, whose,
 };
 use crate::{
     AnyGroupId, MessageId,
@@ -124,6 +124,13 @@ impl<'a> Timeline<'a> {
             current.as_ref().filter(|_| message.change.is_none()).map(Message::shown).unwrap_or_default();
         let (text, Shown { files, inline, .. }) = (shown.text(), shown);
         let (content_type, data) = inline.unwrap_or_default();
+        let attachments = Vec::from_iter(files.into_iter().map(Into::into));
+        let upload = match message.stage {
+            Stage::Outbox { item, .. } if !attachments.is_empty() => {
+                self.app.client().upload_progress(rows.db, &message.group, item)?
+            }
+            _ => None,
+        };
         Ok(TimelineItem {
             id: message.header.id.to_string(),
             sender: name(&message.sender),
@@ -138,7 +145,9 @@ impl<'a> Timeline<'a> {
             text,
             content_type,
             data: data.into(),
-            attachments: files.into_iter().map(Into::into).collect(),
+            pictures: pictures(content.as_ref(), &attachments),
+            attachments,
+            upload: upload.map(|(done, total)| UploadProgress { done, total }),
             reply_to: replied.as_ref().map(|replied| replied.header.id).or(reply_to).map(|id| id.to_string()),
             quote: replied.map(|replied| self.quote(&replied)).transpose()?.flatten(),
             thread: message.header.thread.as_ref().map(hex::encode),
@@ -321,10 +330,11 @@ impl Group {
 
 impl From<&Unsent> for Error {
     fn from(why: &Unsent) -> Self {
-        let reason = if matches!(why, Unsent::Refused(_)) {
-            ErrorReason::MessageRefused
-        } else {
-            ErrorReason::NotAMember
+        let reason = match why {
+            Unsent::Refused(_) => ErrorReason::MessageRefused,
+            Unsent::NoRoom(_) => ErrorReason::Quota,
+            Unsent::NotUploaded(_) => ErrorReason::AttachmentUnavailable,
+            Unsent::NotMember | Unsent::NoRecipient => ErrorReason::NotAMember,
         };
         Error::new(reason, format!("the message is not sent: {why}"))
     }

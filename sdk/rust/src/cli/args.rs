@@ -284,6 +284,9 @@ pub(super) enum Command {
     /// Check that the gateway and its cluster work: submit a commit to a test group, submit it again, and
     /// read it back. Needs no state file.
     Check {
+        /// Also send a picture, and download it again.
+        #[arg(long, env = "CONCORDAT_CHECK_ATTACHMENT")]
+        attachment: bool,
         /// Client name to use for the check.
         #[arg(long, default_value = "concordat-check")]
         name: String,

@@ -8,7 +8,7 @@ use concordat_proto::{
     log::v1::{Entry, content},
 };
 use mls_client::{
-    Committed, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, NewGroup, Store, text::parse_name,
+    Committed, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, NewGroup, Store, app::NewFile, text::parse_name,
     transport::Transport,
 };
 
@@ -16,7 +16,7 @@ use super::{args::Args, session::Session};
 
 /// Makes a group that nobody else is in, submits a commit, submits the same bytes again, reads the commit back, and closes the group.
 /// Needs no state file.
-pub(super) async fn check(args: &Args, name: &str) -> anyhow::Result<()> {
+pub(super) async fn check(args: &Args, name: &str, with_attachment: bool) -> anyhow::Result<()> {
     let id = parse_name(name).with_context(|| format!("`{name}` is no name"))?;
     let mut store = Store::in_memory()?;
     let identity = Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
@@ -50,7 +50,28 @@ pub(super) async fn check(args: &Args, name: &str) -> anyhow::Result<()> {
         accepted.seq
     );
     session.screen.say(format_args!("submitted again: entry {seq} again"));
+    if with_attachment {
+        send_picture(&session, &hex::encode(&group)).await.context("sending a picture")?;
+    }
     client.close_group(&group).await.context("closing the group")?;
+    Ok(())
+}
+
+async fn send_picture(session: &Session, group: &str) -> anyhow::Result<()> {
+    const PIXEL: &[u8] = b"P1 1 1 0\n";
+    let group = session.app.group(group)?;
+    let id = group.post_files("", vec![NewFile::new(PIXEL, "check.pbm", "image/x-portable-bitmap")]).await?;
+    group.flush().await?;
+    let item = group.item(&id)?.context("the post is not in the timeline")?;
+    if let Some(failure) = item.failure {
+        bail!(failure.message);
+    }
+    let attachment = item.attachments.first().context("the post has no attachment")?;
+    ensure!(
+        session.app.attachment_store().download(attachment, |_, _| {}).await? == PIXEL,
+        "got another file back"
+    );
+    session.screen.say("sent a picture, and downloaded it again");
     Ok(())
 }
 

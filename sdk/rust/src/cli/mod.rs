@@ -44,8 +44,8 @@ const PAUSE: Duration = Duration::from_millis(30);
 pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     // Commands report connection failures themselves.
     telemetry::init(false, "warn,service_kit::channel=error")?;
-    if let Command::Check { name } = &args.command {
-        return check::check(&args, name).await;
+    if let Command::Check { name, attachment } = &args.command {
+        return check::check(&args, name, *attachment).await;
     }
     let (state, key) = (args.state()?, args.state_key()?);
     let typed = args.command.talks().then(|| Typed::new(lines_of(std::io::stdin()).into()));

@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand, builder::RangedI64ValueParser};
 use mls_client::{
     app::{
-        Anchor, AttachmentStore, Delivery, Group, GroupKind, Page, Post, Search, TimelineChangeKind,
+        Anchor, AttachmentStore, Delivery, Group, GroupKind, NewFile, Page, Post, Search, TimelineChangeKind,
         TimelineItem, TimelineQuery,
     },
     limits::{MAX_ARCHIVE_BYTES, MAX_ATTACHMENT_BYTES, MAX_PAGE_ITEMS, WELCOME_WAIT},
@@ -51,7 +51,7 @@ pub(super) enum TimelineCommand {
         /// Have all members delete the message after this many seconds.
         #[arg(long, value_name = "SECONDS")]
         expires_in: Option<u64>,
-        /// A file of up to 32 MiB to encrypt and upload to --store. Repeatable.
+        /// A file of up to 32 MiB to encrypt and attach. Repeatable.
         #[arg(long, value_name = "FILE", value_parser = absolute)]
         attach: Vec<PathBuf>,
         #[command(flatten)]
@@ -124,7 +124,7 @@ pub(super) enum TimelineCommand {
         #[arg(long)]
         demls: bool,
     },
-    /// Download an attachment from --store, verify it, and save it.
+    /// Download an attachment, verify it, and save it.
     Download {
         /// Id of the message, as `timeline` shows it.
         message: String,
@@ -201,7 +201,7 @@ fn page_size() -> RangedI64ValueParser<u16> {
 
 #[derive(Debug, ClapArgs, Serialize, Deserialize)]
 pub(super) struct StoreArgs {
-    /// URL of the attachment store. `mls-gateway dev` prints that of its own.
+    /// URL of an attachment store to use instead of the gateway's.
     #[arg(long, env = "CONCORDAT_ATTACHMENT_STORE", value_name = "URL")]
     store: Option<String>,
     /// File with a bearer token for the attachment store.
@@ -220,10 +220,14 @@ pub(super) struct ArchiveArgs {
 }
 
 impl StoreArgs {
-    fn open(&self) -> anyhow::Result<AttachmentStore> {
-        let url = self.store.as_deref().context("attachments need a store: pass --store URL")?;
+    fn open(&self) -> anyhow::Result<Option<AttachmentStore>> {
+        let Some(url) = &self.store else { return Ok(None) };
         let read = |file| fs::read_to_string(file).context("cannot read --store-token-file");
-        Ok(AttachmentStore::new(url, self.store_token_file.as_ref().map(read).transpose()?.as_deref(), None)?)
+        Ok(Some(AttachmentStore::new(
+            url,
+            self.store_token_file.as_ref().map(read).transpose()?.as_deref(),
+            None,
+        )?))
     }
 }
 
@@ -239,15 +243,20 @@ pub(super) async fn perform(command: &TimelineCommand, session: &Session) -> any
                 expires_in: expires_in.map(Duration::from_secs),
                 ..Post::from(text.join(" "))
             };
+            let mut files = Vec::new();
             for file in attach {
                 let (data, name) = (
                     read(file, MAX_ATTACHMENT_BYTES)?,
                     file.file_name().unwrap_or_default().to_string_lossy(),
                 );
-                post.attachments
-                    .push(store.open()?.upload(&data, &name, media_type(file), screen.transfer()).await?);
+                match store.open()? {
+                    Some(store) => post
+                        .attachments
+                        .push(store.upload(&data, &name, media_type(file), screen.transfer()).await?),
+                    None => files.push(NewFile::new(data, &name, media_type(file))),
+                }
             }
-            let id = group.post(post).await?;
+            let id = group.post_files(post, files).await?;
             screen.say(&id);
             Target { group, id, had_failed: false }.deliver(session).await?;
         }
@@ -319,7 +328,8 @@ pub(super) async fn perform(command: &TimelineCommand, session: &Session) -> any
             let attachment = attachment.with_context(|| {
                 format!("that message has {} attachments; see `timeline`", attachments.len())
             })?;
-            create(output, &store.open()?.download(attachment, screen.transfer()).await?)?;
+            let store = store.open()?.unwrap_or_else(|| app.attachment_store());
+            create(output, &store.download(attachment, screen.transfer()).await?)?;
         }
         TimelineCommand::Export(ArchiveArgs { file, archive_key_file }) => {
             create(file, &app.export_history(&*Args::key_in(archive_key_file, "archive")?, None)?)?;
@@ -357,9 +367,22 @@ impl Target {
         Ok(self)
     }
 
+    async fn show_upload(&self, session: &Session) -> std::convert::Infallible {
+        let mut bar = None;
+        while let Some(upload) = self.group.item(&self.id).ok().flatten().and_then(|item| item.upload) {
+            bar.get_or_insert_with(|| session.screen.transfer())(upload.done, upload.total);
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        drop(bar);
+        std::future::pending().await
+    }
+
     /// Sends the outbox. A message that fails for good leaves the outbox, so the item has to be checked too.
     async fn deliver(&self, session: &Session) -> anyhow::Result<()> {
-        let delivered = session.deliver(&self.group).await;
+        let delivered = tokio::select! {
+            delivered = session.deliver(&self.group) => delivered,
+            never = self.show_upload(session) => match never {},
+        };
         match self.group.item(&self.id)?.and_then(|item| item.failure) {
             Some(failure) if !self.had_failed => bail!("{}; {RETRY_OR_DISCARD}", failure.message),
             _ => delivered,

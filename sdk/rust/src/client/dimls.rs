@@ -26,7 +26,7 @@ use crate::{
     },
     model::AnyGroupId,
     runtime::Task,
-    store::{OutboxItem, dimls_outbox},
+    store::{OutboxItem, dimls_outbox, uploads},
 };
 
 /// The interval at which a session's policy is evaluated.
@@ -104,7 +104,11 @@ impl Lease {
             client.context(Retries::Patient).backoff(),
             PULSE,
         );
-        client.inner.supervisor.start_dimls(id, run(client.clone(), id, follower, problems));
+        let following = run(client.clone(), id, follower, problems);
+        let uploading = keep_uploading(client.clone(), id, Arc::clone(&session));
+        client.inner.supervisor.start_dimls(id, async {
+            futures::future::select(Box::pin(following), Box::pin(uploading)).await;
+        });
         Followed { session, problem }
     }
 
@@ -156,6 +160,32 @@ async fn run(
             follower.start_over();
         }
         problem.send_if_modified(|problem| problem.take().is_some());
+    }
+}
+
+/// Uploads the files of the oldest queued message whenever the follower finds that it waits for them. Never returns.
+async fn keep_uploading(client: Client, id: DgroupId, session: Arc<Shared<Client>>) {
+    let (group, context) = (AnyGroupId::Dimls(id), client.context(Retries::Patient));
+    let mut backoff = context.backoff();
+    loop {
+        session.needs_upload.notified().await;
+        let Some(item) = client.queued(&id, 1).ok().and_then(|mut first| first.pop()) else { continue };
+        let fail = |hash: &str, why: &_| {
+            session.with_outbox(|| {
+                client.write_timeline(|db| dimls_outbox::fail_with_file(db, &id, hash, why))
+            })?;
+            client.announce(group.clone(), Scope::State);
+            Ok(())
+        };
+        match client.upload_next(&group, item.id, fail).await {
+            Ok(()) => backoff.reset(),
+            Err(error) => {
+                context.note_failure(error, "a file is not uploaded yet");
+                context.pause(&mut backoff, Some(PULSE)).await;
+            }
+        }
+        // Wakes the follower.
+        session.with_outbox(|| ());
     }
 }
 
@@ -284,6 +314,11 @@ impl Records for Client {
 
     fn count_waiting(&self, dgroup: &DgroupId) -> Result<usize, RecordsError> {
         self.with_store(|store| dimls_outbox::count(store.db(), dgroup)).map_err(RecordsError::new)
+    }
+
+    fn waits_for_upload(&self, dgroup: &DgroupId, item: u64) -> Result<bool, RecordsError> {
+        let next = self.with_store(|store| uploads::next(store.db(), &AnyGroupId::Dimls(*dgroup), item));
+        next.map(|file| file.is_some()).map_err(RecordsError::new)
     }
 
     fn dgroups(&self) -> Result<Vec<DgroupId>, RecordsError> {

@@ -22,6 +22,7 @@ mod retry;
 mod supervisor;
 mod timeline;
 mod updates;
+mod uploads;
 
 use std::{
     fmt,
@@ -118,6 +119,7 @@ struct Inner {
     /// Used only while the store is locked, or by itself.
     callers: Mutex<calls::Callers>,
     timelines: timeline::TimelinesState,
+    uploads: uploads::UploadsState,
     publisher: updates::Publisher,
     supervisor: supervisor::Supervisor,
     /// Also sent unchanged, to end the waits for retries.
@@ -170,6 +172,7 @@ impl Client {
             inbox: Default::default(),
             callers: Mutex::default(),
             timelines,
+            uploads: Default::default(),
             publisher: updates::Publisher::new(),
             supervisor: Default::default(),
             is_paused: Default::default(),

@@ -113,6 +113,16 @@ impl CallError {
         self.reason == Some(Reason::NoQuorum)
     }
 
+    /// An error of the gateway's attachment store. `cause` is its name, such as `STORE_FULL`.
+    pub(crate) fn of_store(code: Code, cause: &str, message: impl Into<String>) -> Self {
+        CallError { code, facts: [("cause".to_owned(), cause.to_owned())].into(), ..CallError::lost(message) }
+    }
+
+    /// The name of an error of the attachment store, or `None` if that has not answered.
+    pub(crate) fn store_cause(&self) -> Option<&str> {
+        self.facts.get("cause").map(String::as_str)
+    }
+
     /// What becomes of this client's addition, if it is refused because that was made on a branch that has lost.
     pub(crate) fn branch_lost(&self) -> Option<&str> {
         self.facts.get(BRANCH_LOST).map(String::as_str)

@@ -95,6 +95,22 @@ pub(crate) fn cancel(db: &Connection, dgroup: &DgroupId, id: u64) -> Result<bool
     Ok(!found.is_empty())
 }
 
+/// Marks the queued messages that name this file as failed: a post, and its edits.
+pub(crate) fn fail_with_file(
+    db: &Connection,
+    dgroup: &DgroupId,
+    hash: &str,
+    why: &Unsent,
+) -> Result<(), StoreError> {
+    let group = AnyGroupId::Dimls(*dgroup);
+    for item in queued(db, dgroup, 0, usize::MAX)? {
+        if super::uploads::of_item(db, &group, item.id)?.iter().any(|file| file.hash == hash) {
+            outbox::fail(db, &group, &item, why)?;
+        }
+    }
+    Ok(())
+}
+
 /// Decodes rows only until it has `most`. The wanted one is usually the first, so a long outbox is sent in
 /// linear time.
 fn select(

@@ -53,6 +53,7 @@ pub(crate) mod timeline;
 mod timeline_tests;
 mod uint;
 pub(crate) mod unread;
+pub(crate) mod uploads;
 mod version_12;
 mod version_9;
 #[cfg(unix)]

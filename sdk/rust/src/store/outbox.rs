@@ -11,7 +11,7 @@ use crate::{
     limits::{MAX_ACTION_BYTES, MAX_FAILED_MESSAGES},
     model::{
         AnyGroupId, StoreError, hexed,
-        timeline::{Erased, Unsent},
+        timeline::{Erased, Shown, Unsent},
     },
 };
 
@@ -109,6 +109,11 @@ impl OutboxItem {
     /// Its MIMI content, unless it is plain.
     pub(crate) fn decoded(&self) -> Option<crate::content::Content> {
         self.flags().has(Flags::CONTENT).then(|| crate::content::Content::decode(&self.body).ok())?
+    }
+
+    /// The attachments that it names.
+    pub(crate) fn files(&self) -> Vec<crate::content::External> {
+        self.decoded().and_then(|content| Shown::of(&content.part)).unwrap_or_default().files
     }
 
     /// Whether it is a new deletion, which has no content to hide from anybody.
@@ -280,7 +285,7 @@ fn put(
          ON CONFLICT (group_id, id) DO UPDATE SET item = excluded.item, expires_ms = excluded.expires_ms, failure = excluded.failure",
         params![group.key(), signed(item.id)?, *bytes, item.expiry(), failure.transpose().map_err(damaged)?],
     )?;
-    Ok(())
+    super::uploads::link(db, group, item)
 }
 
 /// Takes a message out of the outbox, and keeps it for the timeline until the user retries or discards it.

@@ -8,7 +8,7 @@ use crate::model::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 14] = [
+const VERSIONS: [&str; 15] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -378,6 +378,23 @@ const VERSIONS: [&str; 14] = [
     INSERT INTO mutes VALUES (x'');
     CREATE TABLE mute_changes (group_id BLOB PRIMARY KEY, until_ms INTEGER NOT NULL);
     UPDATE identity SET positions_version = NULL;
+    ",
+    "
+    -- See store::uploads.
+    CREATE TABLE uploads (hash TEXT PRIMARY KEY, size INTEGER NOT NULL, is_done INTEGER NOT NULL DEFAULT 0) WITHOUT ROWID;
+    CREATE TABLE upload_chunks (
+        hash TEXT NOT NULL REFERENCES uploads ON DELETE CASCADE,
+        number INTEGER NOT NULL,
+        data BLOB NOT NULL,
+        PRIMARY KEY (hash, number)
+    );
+    CREATE TABLE upload_items (group_id BLOB NOT NULL, id INTEGER NOT NULL, hash TEXT NOT NULL, PRIMARY KEY (group_id, id, hash)) WITHOUT ROWID;
+    CREATE TRIGGER unlink_uploads AFTER DELETE ON outbox BEGIN
+        DELETE FROM upload_items WHERE group_id = old.group_id AND id = old.id;
+    END;
+    CREATE TRIGGER delete_unlinked_upload AFTER DELETE ON upload_items BEGIN
+        DELETE FROM uploads WHERE hash = old.hash AND NOT EXISTS (SELECT 1 FROM upload_items WHERE hash = old.hash);
+    END;
     ",
 ];
 

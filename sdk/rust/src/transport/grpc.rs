@@ -137,6 +137,15 @@ impl Transport for GrpcTransport {
         self.line.disconnect(may_reconnect)
     }
 
+    fn put_file(&self, hash: &str, group: Option<&group_log::GroupId>, ciphertext: Bytes) -> CallStream<u64> {
+        self.line.put_file(hash, group, ciphertext)
+    }
+
+    #[cfg(not(target_family = "wasm"))]
+    fn get_file(&self, hash: &str) -> CallStream<Bytes> {
+        self.line.get_file(hash)
+    }
+
     fn get_time(&self, request: GetTimeRequest) -> Call<'_, GetTimeResponse> {
         call!(self, get_time, request)
     }

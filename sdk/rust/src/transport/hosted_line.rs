@@ -29,6 +29,8 @@ const PREFIX_BYTES: usize = 5;
 pub trait Host: Send + Sync + 'static {
     /// Calls `/package.Service/Method` with one encoded message, and returns the stream of encoded responses.
     /// Dropping the stream cancels the call. `device` is the value of the `concordat-device` header.
+    ///
+    /// The path `/attachments/HASH/GROUP` uploads a file instead. Its responses are the bytes sent so far, in decimal.
     fn call(
         &self,
         path: &str,
@@ -100,6 +102,18 @@ impl Line {
         if let Some(proof) = proof {
             self.device.get_or_init(|| proof);
         }
+    }
+
+    pub(super) fn put_file(
+        &self,
+        hash: &str,
+        group: Option<&group_log::GroupId>,
+        ciphertext: Bytes,
+    ) -> super::CallStream<u64> {
+        let path = format!("/attachments/{hash}/{}", group.map(hex::encode).unwrap_or_default());
+        let answers =
+            self.channel.0.call(&path, ciphertext, None, self.device.get().map(DeviceProof::as_str));
+        answers.map(|sent| Ok(String::from_utf8_lossy(&sent?).parse().unwrap_or(0))).boxed()
     }
 
     pub(crate) fn request<T>(&self, message: T) -> Result<Request<T>, CallError> {

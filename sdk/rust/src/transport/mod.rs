@@ -2,6 +2,8 @@
 
 #[cfg(not(target_family = "wasm"))]
 mod channel;
+#[cfg(not(target_family = "wasm"))]
+mod files;
 mod grpc;
 #[cfg_attr(target_family = "wasm", path = "hosted_line.rs")]
 pub(crate) mod line;
@@ -65,6 +67,20 @@ pub trait Transport: Send + Sync + 'static {
     /// that wraps another should forward this method, or a paused client keeps an idle connection.
     fn disconnect(&self, _may_reconnect: bool) -> BoxFuture<'_, ()> {
         ready(()).boxed()
+    }
+    /// Uploads an encrypted file to the gateway's store, in the region of `group`. The stream yields the number of bytes sent so far, and
+    /// ends without an error once the file is stored.
+    fn put_file(
+        &self,
+        _hash: &str,
+        _group: Option<&group_log::GroupId>,
+        _ciphertext: Bytes,
+    ) -> CallStream<u64> {
+        no_files()
+    }
+    /// Downloads an encrypted file from the gateway's store, in chunks.
+    fn get_file(&self, _hash: &str) -> CallStream<Bytes> {
+        no_files()
     }
     /// Returns an id that places a new group in a region. If this is not supported, the client draws its ids
     /// alone, and cannot name a region.
@@ -227,4 +243,13 @@ pub trait Transport: Send + Sync + 'static {
     fn watch_inbox(&self, _: WatchInboxRequest) -> Call<'_, CallStream<WatchInboxResponse>> {
         ready(Err(Status::unimplemented("this transport does not support WatchInbox").into())).boxed()
     }
+}
+
+fn no_files<T: Send + 'static>() -> CallStream<T> {
+    let error = CallError::of_store(
+        tonic::Code::Unimplemented,
+        "NO_STORE",
+        "this transport does not support attachments",
+    );
+    Box::pin(ready(Err(error)).into_stream())
 }

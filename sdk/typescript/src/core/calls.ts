@@ -7,6 +7,8 @@ import { People } from "../../gen/concordat/gateway/v1/people_pb.js"
 import { ErrorInfoSchema } from "../../gen/google/rpc/error_details_pb.js"
 import { type ConcordatError, DEVICE_REVOKED, toConcordatError } from "../error.js"
 import { SILENCE_MS } from "../gateway.js"
+import { toBytes } from "../bytes.js"
+import { gatewayStore, put } from "../transfers.js"
 import { type Call, toInfo } from "./protocol.js"
 import type { Input } from "./types.js"
 
@@ -45,11 +47,13 @@ export class Calls {
     const running: Running = { stop: new AbortController(), unread: [], unreadBytes: 0 }
     this.#running.set(call.call, running)
     this.#newest = call.call
+    const isUpload = call.path.startsWith("/attachments/")
     try {
-      await this.#receive(call, running)
+      await (isUpload ? this.#upload(call, running) : this.#receive(call, running))
       if (this.#running.delete(call.call)) this.give({ type: "end", call: call.call, failure: undefined })
     } catch (cause) {
       if (!this.#running.delete(call.call)) return
+      if (isUpload) return this.fail(call.call, toConcordatError(cause))
       const error = toConcordatError(ConnectError.from(cause))
       const isTold = call.path === `/${Gateway.typeName}/${Gateway.method.subscribe.name}` && TOLD_BY_CORE.includes(error.reason)
       if (!this.#isRenewal(call.call, error) && call.timeoutMs === undefined && !isTold) this.report(error)
@@ -102,6 +106,14 @@ export class Calls {
   #answer(call: number, message: Uint8Array): void {
     if (call > (this.#beforeRenewal ?? call)) this.#beforeRenewal = undefined
     this.give({ type: "answer", call, message })
+  }
+
+  /** The path is `/attachments/HASH/GROUP`. Each answer is the number of bytes sent so far. */
+  async #upload({ call, path, message, device }: Call, { stop }: Running): Promise<void> {
+    const [, , hash, group] = path.split("/")
+    const store = gatewayStore(this.transport, { "concordat-device": device, "concordat-group": group })
+    const onProgress = (done: number) => this.give({ type: "answer", call, message: toBytes(String(done)) })
+    await put(store, `${store.url}/${hash}`, message, { signal: stop.signal, onProgress })
   }
 
   async #receive({ call, path, message, timeoutMs, device }: Call, running: Running): Promise<void> {

@@ -1,4 +1,5 @@
 // A group of the core. It mirrors the group's state, so that a program can read that without waiting.
+import { toPosted } from "../attachments.js"
 import { names, optionalText, text, whole } from "../arguments.js"
 import { toBytes } from "../bytes.js"
 import { ConcordatError } from "../error.js"
@@ -120,7 +121,7 @@ export class CoreGroup implements Group {
     this.#timelines.refresh()
   }
 
-  async post(content: string, { replyTo, thread, expiresInMs, attachments = [] }: PostOptions = {}): Promise<string> {
+  async post(content: string, { replyTo, thread, expiresInMs, attachments = [], files = [] }: PostOptions = {}): Promise<string> {
     if (expiresInMs !== undefined && !(expiresInMs > 0)) throw new ConcordatError("MALFORMED", "`expiresInMs` has to be a number above 0")
     return this.#do({
       type: "post",
@@ -129,6 +130,8 @@ export class CoreGroup implements Group {
       thread: optionalText(thread, "`thread`"),
       expiresInMs: expiresInMs && whole(Math.ceil(expiresInMs)),
       attachments: [attachments].flat().map((attachment) => ({ ...attachment })),
+      // Without files nothing is awaited, so calls keep their order.
+      files: files.length === 0 ? [] : await Promise.all([files].flat().map(toPosted)),
     })
   }
 

@@ -3,6 +3,7 @@
 
 mod crew;
 mod newcomers;
+mod pictures;
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,7 @@ use tokio::time::sleep;
 
 use self::{
     crew::{Crew, TEXT_BYTES},
-    newcomers::Newcomers,
+    newcomers::Newcomers,pictures::Album,
 };
 use crate::{args::Args, progress::Progress, report};
 
@@ -63,10 +64,12 @@ async fn play(ship: &Ship, crew: &mut Crew, per_side: usize, progress: &Progress
         "ann, bob and eve aboard, and cid and dee ashore, are in one DeMLS group; eve closes her client",
     );
     let in_port = Newcomers::in_port(ship, crew).await?;
-    // The crew, and gus.
-    ship.until_known(crew.everybody().len() + 1).await?;
+let mut album = Album::in_port(ship).await?;
+    // The one is gus.
+    ship.until_known(crew.everybody().len() + Album::PEOPLE + 1).await?;
     ship.line.cut(Cut::Stall)?;
     progress.done("the ship leaves: its line goes silent");
+album.at_sea(progress).await?;
     let at_sea = async { try_join!(both_sides(crew, per_side), kill_gateway(ship, per_side, progress)) };
     tokio::select! {
         result = at_sea => drop(result?),
@@ -90,6 +93,7 @@ async fn play(ship: &Ship, crew: &mut Crew, per_side: usize, progress: &Progress
 
     let mut findings: Vec<_> = verdict.faults.iter().map(ToString::to_string).collect();
     findings.extend(newcomers.check(crew, progress).await);
+findings.extend(album.check(progress).await);
     let member = crew.everybody()[0].id().as_bytes();
     findings.extend(check_access(&ship.cluster, &crew.group, member, &[].into()).await?);
     progress.finish();
@@ -118,7 +122,8 @@ async fn play(ship: &Ship, crew: &mut Crew, per_side: usize, progress: &Progress
     let claim = format!(
         "all members are in one state, and each has decrypted each of the {sent} messages exactly once ({} readings):\n\
          each sender's in the order sent, every answer after its question, and with the same ids and order at all members.\n\
-         The newcomer, the new phone and the group from the sea are known ashore, and the lost phone is out.",
+         The newcomer, the new phone and the group from the sea are known ashore, and the lost phone is out.\n\
+         A picture from each side has reached the other, byte for byte and with its preview.",
         verdict.readings
     );
     report::verdict(&findings, &claim);

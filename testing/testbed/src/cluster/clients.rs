@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Security, Store,
-    dimls::remote::Remote,
+app::{App, Settings},    dimls::remote::Remote,
 };
 
 use super::Certificates;
@@ -30,6 +30,15 @@ impl Clients {
     pub fn remote(&self, client: &ClientId, address: &str) -> anyhow::Result<Remote> {
         let (url, security) = self.connection(client, address)?;
         Ok(Remote::new(&url, client, &security)?)
+    }
+
+    /// A running app with its state in memory.
+    pub async fn app(&self, name: &str, address: &str) -> anyhow::Result<App> {
+        let client = self.open(name, address, Store::in_memory()?, Options::default(), Randomness::from_os())?;
+        let remote = self.remote(client.id(), address)?;
+        let app = App::new(client, remote, Settings::default())?;
+        app.start().await?;
+        Ok(app)
     }
 
     /// A client with a new identity in `store`, for MLS and DeMLS groups.

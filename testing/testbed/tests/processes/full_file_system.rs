@@ -20,11 +20,11 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const SIZE_MIB: u64 = 900;
 
 /// A small file system in memory, unmounted at the end.
-struct Tmpfs(PathBuf);
+pub struct Tmpfs(pub PathBuf);
 
 impl Tmpfs {
     /// Nothing if this process may not mount.
-    fn mount(path: &Path) -> Option<Self> {
+    pub fn mount(path: &Path) -> Option<Self> {
         fs::create_dir_all(path).unwrap();
         let size = format!("size={SIZE_MIB}m");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(path).output();

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
 #![allow(unreachable_pub, reason = "modules of one test program")]
 
+mod attachments;
 mod bad_input_gateway;
 mod bad_input_ordering;
 mod damaged_disk;

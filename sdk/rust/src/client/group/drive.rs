@@ -1,7 +1,7 @@
 //! The loop that does a group's work: it asks [`next_step`], takes that step, and repeats.
 //!
 //! Steps run under the group's lock and try each call once. Only the loop retries, from one [`Budget`]. It
-//! never holds the lock while it pauses or claims KeyPackages, so blocked work delays no other work. No step
+//! never holds the lock while it pauses, uploads or claims KeyPackages, so blocked work delays no other work. No step
 //! starts the loop.
 
 use std::{sync::Arc, time::Duration};
@@ -58,6 +58,8 @@ pub(super) struct Run {
     jitter_until: Option<Instant>,
     /// How often the head of the outbox was refused for a gap.
     pub(super) gaps: u32,
+    /// The item whose files are known to be uploaded.
+    pub(super) uploaded: Option<u64>,
     /// The pending commit, and when it was first submitted.
     pub(super) submitted: Option<(StateId, Instant)>,
     /// Makes a claim whose answer was lost return the same KeyPackages.
@@ -84,6 +86,8 @@ pub(super) enum Flow {
 enum Planned {
     Finished(Flow),
     Send(OutboxItem),
+    /// This item, the next to be sent, may have a file to upload first.
+    Upload(u64),
     /// Closes the group in place of this intent to leave, or because all members are leaving.
     Close(Option<Key>),
     RenewTurns(Key),
@@ -113,6 +117,7 @@ impl GroupDriver<'_> {
             has_tried_closing: false,
             jitter_until: None,
             gaps: 0,
+            uploaded: None,
             submitted: None,
             claim_id: None,
         })
@@ -174,6 +179,10 @@ impl GroupDriver<'_> {
         let flow = match planned {
             Ok(Planned::Finished(flow)) => Ok(flow),
             Ok(Planned::Send(item)) => self.submit_item(&item, run).await,
+            Ok(Planned::Upload(item)) => {
+                *guard = None;
+                Box::pin(self.upload_for(item, run)).await
+            }
             Ok(Planned::Close(leave)) => self.close_to_leave(leave, run).await,
             Ok(Planned::RenewTurns(key)) => self.renew_turns().await.and_then(|()| self.complete(key)),
             Ok(Planned::Discard) => self.discard().await,
@@ -304,6 +313,12 @@ impl GroupDriver<'_> {
                 }
             },
             (Step::Send, work) => {
+                if let Some((item, _)) = work.first_item()
+                    && run.uploaded != Some(item.id)
+                    && !item.files().is_empty()
+                {
+                    return Ok(Planned::Upload(item.id));
+                }
                 return Ok(work
                     .encrypt_first_item(self.me())?
                     .map_or(Planned::Finished(Flow::Next), Planned::Send));

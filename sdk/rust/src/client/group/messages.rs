@@ -16,7 +16,7 @@ use crate::{
     groups::demls,
     intents::{Action, Goal, Log},
     limits::GAP_ATTEMPTS,
-    store::{Durability, OutboxItem, Status, Store, outbox::Special},
+    store::{Durability, OutboxItem, Status, Store, outbox::Special, uploads},
 };
 
 /// A sent message. It is in the log or, in a DeMLS group without a quorum, on a branch.
@@ -189,6 +189,27 @@ impl GroupDriver<'_> {
             self.flush().await?;
         }
         Ok(())
+    }
+
+    /// The step that tries once to upload a file of an item.
+    pub(super) async fn upload_for(&self, item: u64, run: &mut Run) -> Result<Flow, Error> {
+        if self.with_store(|store| uploads::next(store.db(), &self.group.into(), item))?.is_none() {
+            run.uploaded = Some(item);
+            return Ok(Flow::Next);
+        }
+        let fail = |_: &str, why: &_| {
+            self.with(|work| {
+                if let Some(item) = work.take_item(item) {
+                    work.fail_with_actions(item, why);
+                }
+                Ok(())
+            })
+        };
+        let uploaded = self.client.upload_next(&self.group.into(), item, fail).await;
+        // That may have taken minutes, in which members were removed. Without a task, nobody has followed the log.
+        run.log =
+            if self.client.inner.supervisor.is_running() { run.log.min(Log::Unknown) } else { Log::Stale };
+        uploaded.map(|()| Flow::Progress)
     }
 
     /// The step that submits the head of the outbox once.

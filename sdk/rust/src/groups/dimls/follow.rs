@@ -32,6 +32,8 @@ pub struct Shared<R> {
     session: Mutex<Session<R>>,
     /// There is something to send.
     changed: Notify,
+    /// The oldest queued message waits for the upload of a file.
+    pub(crate) needs_upload: Notify,
     /// Sent again after every item that was received or confirmed.
     link: watch::Sender<Link>,
 }
@@ -51,6 +53,7 @@ impl<R: Records> Shared<R> {
         Arc::new(Shared {
             session: Mutex::new(session),
             changed: Notify::new(),
+            needs_upload: Notify::new(),
             link: watch::Sender::new(Link::CatchingUp),
         })
     }
@@ -435,6 +438,10 @@ impl<R: Records> Follower<R> {
             self.readers_deadline = None;
             return Ok(false);
         };
+        if session.waits_for_upload(item.id)? {
+            self.shared.needs_upload.notify_one();
+            return Ok(false);
+        }
         let has_readers = match prepare(&mut session, &self.clock) {
             // It was queued again after the removal.
             Err(DimlsError::Removed) => return session.fail_outbox().map(|()| false),

@@ -139,6 +139,12 @@ pub trait Records {
         Ok(0)
     }
 
+    /// Whether a queued message has a file that is not uploaded yet.
+    #[doc(hidden)]
+    fn waits_for_upload(&self, _dgroup: &DgroupId, _item: u64) -> Result<bool, RecordsError> {
+        Ok(false)
+    }
+
     /// Returns the DGroups that have a stored session.
     fn dgroups(&self) -> Result<Vec<DgroupId>, RecordsError>;
 }

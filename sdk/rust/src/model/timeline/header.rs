@@ -137,11 +137,11 @@ impl Header {
     }
 }
 
-fn extension<'a>(content: &'a Content, name: &str) -> Option<&'a [u8]> {
+pub(super) fn extension<'a>(content: &'a Content, name: &str) -> Option<&'a [u8]> {
     content.extensions.get(&minicbor::to_vec(name).ok()?).map(Vec::as_slice)
 }
 
-fn set_extension(content: &mut Content, name: &str, value: impl minicbor::Encode<()>) {
+pub(super) fn set_extension(content: &mut Content, name: &str, value: impl minicbor::Encode<()>) {
     // Writing to a vector cannot fail.
     content.extensions.extend(minicbor::to_vec(name).ok().zip(minicbor::to_vec(value).ok()));
 }

@@ -6,6 +6,7 @@ mod changes;
 pub(crate) mod direct;
 mod header;
 mod parts;
+pub(crate) mod pictures;
 pub(crate) mod service_time;
 pub(crate) mod words;
 
@@ -45,6 +46,10 @@ pub(crate) enum Unsent {
     NoRecipient,
     /// It was refused for good, for this reason.
     Refused(String),
+    /// The attachment store or this person's quota is full.
+    NoRoom(String),
+    /// One of its files could not be uploaded for another reason.
+    NotUploaded(String),
 }
 
 impl std::fmt::Display for Unsent {
@@ -56,7 +61,7 @@ impl std::fmt::Display for Unsent {
             Unsent::NoRecipient => {
                 "the other person has left this conversation; start it again with `direct`"
             }
-            Unsent::Refused(reason) => reason,
+            Unsent::Refused(reason) | Unsent::NoRoom(reason) | Unsent::NotUploaded(reason) => reason,
         })
     }
 }

@@ -1,5 +1,6 @@
 //! A cluster with regions, set up and repaired through the operator's command lines.
 
+mod attachments;
 mod operator;
 mod outage;
 mod people;

@@ -220,7 +220,7 @@ impl Base {
     }
 
     /// An edit of a message that was not sent would reveal its text.
-    fn fail_with_actions(&mut self, item: OutboxItem, why: &Unsent) {
+    pub(crate) fn fail_with_actions(&mut self, item: OutboxItem, why: &Unsent) {
         let id = item.decoded().map(|content| {
             let (sender, room) =
                 (content.sender_uri.unwrap_or_default(), content.room_uri.unwrap_or_default());

@@ -64,6 +64,10 @@ impl<R: Records> Session<R> {
         Ok(first)
     }
 
+    pub(in crate::groups::dimls) fn waits_for_upload(&self, item: u64) -> Result<bool, DimlsError> {
+        Ok(self.records.waits_for_upload(&self.id, item)?)
+    }
+
     /// The client's outbox was changed from outside.
     pub(in crate::groups::dimls) fn reread_queue(&mut self) {
         self.may_have_queued = true;

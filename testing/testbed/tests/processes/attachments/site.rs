@@ -1,0 +1,94 @@
+//! Files cross a site's uplink once, whatever interrupts them.
+
+use std::num::NonZeroU64;
+
+use links::{Cut, Quality};
+use mls_client::app::{NewFile, Picture};
+use testbed::ship::{Ship, ShipOptions};
+
+use super::*;
+use crate::released_reader;
+
+const BYTES: u64 = 2_000_000;
+const LINE: Quality = Quality { delay: Duration::from_millis(10), jitter: Duration::ZERO, bandwidth: NonZeroU64::new(BYTES / 3) };
+
+async fn shows(gateway: &Gateway, field: &str, value: u64) {
+    until(field, async || gateway.service().status().await.unwrap()[field] == value).await;
+}
+
+/// Once half of a file has crossed, cuts the line and kills the gateways at both ends.
+async fn interrupt(ship: &Ship, crossed: impl Fn() -> u64) {
+    until("half of the file", async || crossed() > BYTES * 6 / 10).await;
+    ship.line.cut(Cut::Reset).unwrap();
+    futures::future::join_all(ship.cluster.gateways().iter().map(|gateway| restart(gateway))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_crosses_once_in_either_direction_despite_a_flap_and_restarts() {
+    let ship = Ship::start(ShipOptions { nodes: 1, gateways_aboard: 2, ..ShipOptions::default() }).await.unwrap();
+    let at = |gateway: usize, person| Caller::new(&ship.cluster, &ship.cluster.gateways()[gateway], person).unwrap();
+    let (cid, ann, bob) = (at(0, "cid"), at(1, "ann"), at(2, "bob"));
+    let [from_sea, from_land] = [(); 2].map(|()| File::random(BYTES as usize));
+    until_got(&ann, &File::random(16), refused("404 NOT_FOUND")).await;
+    ship.line.cut(Cut::Reset).unwrap();
+    assert_eq!((ann.put(&from_sea).await, cid.put(&from_land).await), (Ok(201), Ok(201)));
+    until_got(&bob, &from_sea, Ok(())).await;
+    shows(&ship.aboard(0), "attachment_backlog_bytes", BYTES).await;
+    shows(&ship.aboard(0), "backlog_bytes", 0).await;
+
+    let start = ship.line.traffic().unwrap();
+    let crossed = || ship.line.traffic().unwrap().since(start);
+    ship.line.up(LINE).unwrap();
+    interrupt(&ship, || crossed().outbound).await;
+    until_got(&cid, &from_sea, refused("503 PENDING")).await;
+    ship.line.up(LINE).unwrap();
+    until_got(&cid, &from_sea, Ok(())).await;
+    shows(&ship.aboard(0), "attachment_backlog_files", 0).await;
+    assert!(crossed().outbound < BYTES * 13 / 10 && crossed().inbound < BYTES / 10, "{:?}", crossed());
+
+    let (first, second, ()) = tokio::join!(ann.get(&from_land), bob.get(&from_land), interrupt(&ship, || crossed().inbound));
+    assert!(first.is_err() && second.is_err());
+    for reader in [&ann, &bob] {
+        until_got(reader, &from_land, refused("503 PENDING")).await;
+    }
+    ship.line.up(LINE).unwrap();
+    tokio::join!(until_got(&ann, &from_land, Ok(())), until_got(&bob, &from_land, Ok(())));
+    assert!(crossed().inbound < BYTES * 13 / 10, "{:?}", crossed());
+
+    app(&ship.cluster, 0, "cid").await.delete_account().await.unwrap();
+    until_got(&bob, &from_land, refused("410 DELETED")).await;
+    until("the site's copy to be deleted", async || count(&ship.aboard(0), "files") + count(&ship.aboard(1), "files") == 1).await;
+}
+
+/// The sample is a site's folder with one file from 1970, long expired if it had been sent.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_of_version_1_opens_and_its_unsent_file_has_not_expired() {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
+    for line in include_str!("../../../../../mls-gateway/tests/samples/attachments-1.hex").lines() {
+        let (name, content) = line.split_once('=').unwrap();
+        let path = ship.aboard(0).data_dir().join("attachments").join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, hex::decode(content).unwrap()).unwrap();
+    }
+    ship.cluster.launch().await.unwrap();
+    let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "bob").unwrap();
+until_got(&at(&ship.ashore()), &File::of("a picture"), Ok(())).await;
+until_got(&at(&ship.aboard(0)), &File::of("a picture"), refused("410 DELETED")).await;
+    restart(&ship.aboard(0)).await;
+    until("the sweep to find it", async || count(&ship.aboard(0), "files") == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_client_reads_a_post_with_a_preview() {
+    let Some(old) = released_reader::programs() else { return };
+    let ship = Ship::start(ShipOptions { nodes: 1, ..ShipOptions::default() }).await.unwrap();
+    let released = async |args: &[&str]| released_reader::run(&old, &ship, &ship.ashore(), "cid", args).await;
+    released(&["identity", "cid"]).await;
+    let group = app(&ship.cluster, 0, "ann").await.create(NewGroup { members: vec!["cid".into()], ..NewGroup::default() }).await.unwrap();
+    released(&["join", "--wait", "30"]).await;
+    let picture = Picture { width: 4, height: 3, preview: vec![1; 4000].into(), preview_type: "image/png".into() };
+    group.post_files("look", vec![NewFile::new("data", "a.png", "image/png").with_picture(picture)]).await.unwrap();
+    group.flush().await.unwrap();
+    let shown = released(&["timeline"]).await;
+    assert!(shown.contains(r#"(file "a.png" of 4 bytes): look"#), "{shown}");
+}
