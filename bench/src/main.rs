@@ -38,7 +38,7 @@ async fn main() -> ExitCode {
         Command::Costs(options) => costs::run(options).await,
         Command::Topology(options) => topology::run(options).await,
         Command::Voyage(options) => voyage::run(options).await,
-Command::Attachments(options) => attachments::run(options).await,
+        Command::Attachments(options) => attachments::run(options).await,
         Command::Advise(options) => advise::run(&options),
         Command::FloorNode(options) => systems::run_floor_node(options).await,
         Command::Sender(options) => costs::run_sender(options).await,

@@ -160,6 +160,27 @@ gateways:
   apns: { secret: "", key: apns.p8, keyId: "", teamId: "", topic: "" }
   # Push notifications to Android: a Secret with the JSON key of a service account in your Firebase project.
   fcm: { secret: "", key: fcm.json }
+  # Pictures and other files (docs/operate/attachments.md). Without a folder or a bucket, each gateway keeps its uploads on its own volume,
+  # and reads the others' through the nodes. A file then has one copy, so use a bucket in production.
+  attachments:
+    enabled: true
+    # A directory on one of extraVolumes. Only for a single gateway.
+    folder: ""
+    s3:
+      # A bucket that exists, for this region alone.
+      bucket: ""
+      # Such as https://s3.example.org. Empty for Amazon S3. The network policy allows its port.
+      endpoint: ""
+      region: ""
+      # A Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Leave empty if the service account has a role.
+      secret: ""
+      # The CAs of the endpoint (PEM), if the system does not trust them.
+      ca: { configMap: "", secret: "", key: ca.crt }
+    # 0 uses the default: 90 days; half of the volume, or no limit for a bucket; 1 GiB; 8 MiB per second.
+    retainDays: 0
+    storeBytes: 0
+    personBytes: 0
+    personRate: 0
   # Quotas per client and per group. Rates per second: client_entries, client_bytes, group_entries, group_bytes, client_reads,
   # client_claims. Counts: client_streams, group_subscriptions. docs/reference/limits.md lists the defaults.
   quotas: {}

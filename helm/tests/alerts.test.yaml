@@ -324,6 +324,21 @@ tests:
               summary: The disk of gateway g is full or failing
               description: The gateway is not ready, and cannot serve DeMLS and DiMLS groups once writes fail.
               runbook: docs/operate/alerts.md#concordatgatewaydiskfull
+  - name: an attachment store fills up
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_attachment_stored_bytes{pod="g"}', values: '80x10 95x10' }
+      - { series: 'concordat_gateway_attachment_limit_bytes{pod="g"}', values: '100x21' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ConcordatAttachmentStoreFull, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: ConcordatAttachmentStoreFull
+        exp_alerts:
+          - exp_labels: { severity: warning, pod: g }
+            exp_annotations:
+              summary: The attachment store of gateway g is full or nearly full
+              description: A full store refuses uploads. Messages are not affected.
+              runbook: docs/operate/alerts.md#concordatattachmentstorefull
   - name: nodes of another cluster, and a clone
     interval: 1m
     input_series:

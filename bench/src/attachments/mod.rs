@@ -6,7 +6,12 @@ mod line;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::{args::{self, Common}, machine::Machine, page, report::{self, Report}};
+use crate::{
+    args::{self, Common},
+    machine::Machine,
+    page,
+    report::{self, Report},
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -36,7 +41,8 @@ struct Figure {
 type Figures = Vec<(&'static str, f64)>;
 
 pub(crate) async fn run(Options { rows, common }: Options) -> anyhow::Result<()> {
-    let (started_at, data, mut results) = (report::now(), args::data(common.data_dir.as_deref())?, Vec::new());
+    let (started_at, data, mut results) =
+        (report::now(), args::data(common.data_dir.as_deref())?, Vec::new());
     std::fs::create_dir_all(&data)?;
     let (machine, seed) = (Machine::look(&data)?, common.seed.unwrap_or_else(rand::random));
     println!("{}", machine.says());
@@ -53,8 +59,17 @@ pub(crate) async fn run(Options { rows, common }: Options) -> anyhow::Result<()>
         }
     }
     let configuration = serde_json::json!({ "quick": common.quick });
-    let report = Report { benchmark: "attachments".into(), started_at, seed, machine, versions: [].into(), configuration, results };
-    let [page, ..] = report.write(&args::results(common.out.as_deref())?, &page::page(&report, "Attachments", "")?)?;
+    let report = Report {
+        benchmark: "attachments".into(),
+        started_at,
+        seed,
+        machine,
+        versions: [].into(),
+        configuration,
+        results,
+    };
+    let [page, ..] =
+        report.write(&args::results(common.out.as_deref())?, &page::page(&report, "Attachments", "")?)?;
     println!("seed {seed}; written to {}", page.display());
     Ok(())
 }

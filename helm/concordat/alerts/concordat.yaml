@@ -288,6 +288,16 @@ groups:
           summary: The disk of gateway {{ $labels.pod }} is full or failing
           description: The gateway is not ready, and cannot serve DeMLS and DiMLS groups once writes fail.
           runbook: docs/operate/alerts.md#concordatgatewaydiskfull
+      - alert: ConcordatAttachmentStoreFull
+        expr: >-
+          concordat_gateway_attachment_stored_bytes / concordat_gateway_attachment_limit_bytes > 0.9
+          or sum without (result) (increase(concordat_gateway_attachment_requests_total{result="STORE_FULL"}[30m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The attachment store of gateway {{ $labels.pod }} is full or nearly full
+          description: A full store refuses uploads. Messages are not affected.
+          runbook: docs/operate/alerts.md#concordatattachmentstorefull
       - alert: ConcordatForeignNode
         expr: concordat_gateway_foreign_nodes > 0
         for: 2m

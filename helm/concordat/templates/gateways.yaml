@@ -145,6 +145,9 @@ spec:
             {{- if $hasSiteKeys }}
             - { name: site-token-keys, mountPath: /site-token-keys, readOnly: true }
             {{- end }}
+            {{- if or .Values.gateways.attachments.s3.ca.configMap .Values.gateways.attachments.s3.ca.secret }}
+            - { name: s3-ca, mountPath: /s3-ca, readOnly: true }
+            {{- end }}
             {{- if $hasOidcCa }}
             - { name: oidc-ca, mountPath: /oidc-ca, readOnly: true }
             {{- end }}
@@ -167,6 +170,7 @@ spec:
         {{- range $service, $from := $pushKeys }}
         {{- with include "concordat.fileVolume" (dict "name" (print $service "-key") "from" $from "path" "key") }}{{ indent 8 . }}{{ end }}
         {{- end }}
+        {{- with include "concordat.fileVolume" (dict "name" "s3-ca" "value" "gateways.attachments.s3.ca" "from" .Values.gateways.attachments.s3.ca "path" "ca.crt") }}{{ indent 8 . }}{{ end }}
         {{- with .Values.gateways.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - metadata:
@@ -321,5 +325,6 @@ spec:
 {{- if .Values.gateways.fcm.secret }}
 - { name: CONCORDAT_FCM_KEY, value: /fcm-key/key }
 {{- end }}
+{{- include "concordat.attachmentsEnv" . }}
 {{- with .Values.gateways.extraEnv }}{{ toYaml . | nindent 0 }}{{ end }}
 {{- end }}

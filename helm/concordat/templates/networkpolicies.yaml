@@ -103,6 +103,10 @@ spec:
     {{- if or .Values.gateways.apns.secret .Values.gateways.fcm.secret }}
     - ports: [{ port: 443 }]
     {{- end }}
+    {{- if .Values.gateways.attachments.s3.bucket }}
+    {{- $url := urlParse .Values.gateways.attachments.s3.endpoint }}
+    - ports: [{ port: {{ regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default (ternary 80 443 (eq $url.scheme "http")) }} }]
+    {{- end }}
     {{- if not .Values.nodes.enabled }}
     {{- $ports := list }}
     {{- range .Values.gateways.ordering }}{{ $ports = append $ports (dict "port" (regexFind "[0-9]+$" . | atoi)) }}{{ end }}

@@ -19,6 +19,10 @@ nodes:
     - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
     - { name: CONCORDAT_ADVERTISE, value: "$(POD_IP):7100" }
 gateways:
+  attachments:
+    s3: { bucket: files, endpoint: "https://s3.example:8333", region: eu, secret: s3-keys, ca: { configMap: s3-ca } }
+    retainDays: 30
+    storeBytes: 1099511627776
   apns: { secret: push, keyId: KEY1234567, teamId: TEAM123456, topic: com.example.chat }
   fcm: { secret: push }
   quotas: { client_entries: 500, group_subscriptions: 10000 }

@@ -3,6 +3,7 @@ region: eu
 nodes: { enabled: false }
 gateways:
   replicas: 1
+  attachments: { folder: /data/files }
   awayDays: 365
   ordering: ["a.shore.example.org:443", "b.shore.example.org:443", "[2001:db8::1]:7100"]
   settings: { cluster_id: "0123456789abcdef0123456789abcdef", oidc_issuer: "https://login.boat.example" }

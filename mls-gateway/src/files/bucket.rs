@@ -74,7 +74,8 @@ impl Bucket {
         let is_plain = config.endpoint.as_ref().is_some_and(|url| url.starts_with("http:"));
         let proxy = Proxy::from_env().map_err(io::Error::other)?.filter(|_| !is_plain);
         let network = proxy.map_or_else(tcp_network, |proxy| proxy.over(tcp_network()));
-        let client = HttpClient::for_transfers(network, config.ca.as_deref(), PUTS_MAX).map_err(io::Error::other)?;
+        let client =
+            HttpClient::for_transfers(network, config.ca.as_deref(), PUTS_MAX).map_err(io::Error::other)?;
         let s3 = s3
             .with_allow_http(is_plain)
             .with_disable_bulk_delete(true)

@@ -82,6 +82,14 @@ impl Ledger {
         Ok(())
     }
 
+    /// A file was deleted, so the store has room before its next listing.
+    pub(super) fn release(&self, bytes: u64) {
+        let mut counts = self.counts.lock();
+        let total = counts.entry(None).or_default();
+        (total.listed, total.added_before_listing) = (total.stored().saturating_sub(bytes), total.added);
+        metrics::attachment_store(total.listed, self.store_limit);
+    }
+
     /// `disk_room` is what the local disk can spare. Without a person, only the store's limits apply.
     pub(super) fn reserve(
         self: &Arc<Self>,

@@ -82,6 +82,12 @@ fn space(folder: &path::Path) -> io::Result<Space> {
     Space::of(folder.ancestors().find(|folder| folder.exists()).unwrap_or(folder))
 }
 
+/// Deletes only temporary files, in case the operator's folder had another `spool`.
+fn clear_spool(folder: &path::Path) -> io::Result<()> {
+    let mut left = Folder(folder.into()).names(SPOOL)?.into_iter().filter(|name| name.starts_with(".tmp"));
+    left.try_for_each(|name| fs::remove_file(folder.join(SPOOL).join(name)))
+}
+
 impl Store {
     pub(super) fn open(config: &FilesConfig, delivery: &Delivery) -> io::Result<Option<Self>> {
         let (folder, _temporary) = match (&config.folder, &config.bucket) {
@@ -89,7 +95,7 @@ impl Store {
             (Some(folder), _) => (path::absolute(folder)?, None),
             (None, Some(_)) => TempDir::new().map(|folder| (folder.path().to_owned(), Some(folder)))?,
         };
-        unless_missing(fs::remove_dir_all(folder.join(SPOOL))).map_err(|error| {
+        clear_spool(&folder).map_err(|error| {
             io::Error::other(format!("{}: {error}; check --attachment-dir", folder.display()))
         })?;
         let (backend, bucket_id, limit): (Box<dyn Backend>, _, _) = match &config.bucket {

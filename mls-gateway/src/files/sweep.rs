@@ -99,6 +99,7 @@ impl Store {
             // A full disk may have no room for the mark until the file is gone.
             let marked = self.backend.mark(&key(DELETED, &record.hash)).await;
             self.backend.delete(&key(FILES, &record.hash)).await?;
+            self.ledger.release(record.cost());
             if marked.is_err() {
                 self.backend.mark(&key(DELETED, &record.hash)).await?;
             }

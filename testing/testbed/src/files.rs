@@ -41,7 +41,10 @@ pub struct Caller {
 impl Caller {
     pub fn new(cluster: &Cluster, gateway: &Gateway, person: &str) -> anyhow::Result<Self> {
         let dialer = cluster.client_dialer()?;
-        Ok(Self { channel: dialer.channel(gateway.address()), headers: dialer.metadata(person.as_bytes()).into_headers() })
+        Ok(Self {
+            channel: dialer.channel(gateway.address()),
+            headers: dialer.metadata(person.as_bytes()).into_headers(),
+        })
     }
 
     /// With one more header. Panics if that is invalid.
@@ -56,8 +59,16 @@ impl Caller {
         let mut request = request.body(body).map_err(|error| error.to_string())?;
         request.headers_mut().extend(self.headers.clone());
         let response = self.channel.clone().call(request).await.map_err(|error| error.to_string())?;
-        let reason = response.headers().get("concordat-reason").and_then(|reason| reason.to_str().ok()).unwrap_or_default();
-        if response.status().is_success() { Ok(response) } else { Err(format!("{} {reason}", response.status().as_u16())) }
+        let reason = response
+            .headers()
+            .get("concordat-reason")
+            .and_then(|reason| reason.to_str().ok())
+            .unwrap_or_default();
+        if response.status().is_success() {
+            Ok(response)
+        } else {
+            Err(format!("{} {reason}", response.status().as_u16()))
+        }
     }
 
     pub async fn put_body(&self, hash: &str, bytes: usize, body: Body) -> Result<u16, String> {
@@ -75,7 +86,8 @@ impl Caller {
 
     /// Succeeds if the gateway returns exactly this file.
     pub async fn get(&self, file: &File) -> Result<(), String> {
-        let body = self.open(&file.hash).await?.into_body().collect().await.map_err(|error| error.to_string())?;
+        let body =
+            self.open(&file.hash).await?.into_body().collect().await.map_err(|error| error.to_string())?;
         if body.to_bytes() == file.data { Ok(()) } else { Err("other bytes".into()) }
     }
 }

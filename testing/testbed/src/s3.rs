@@ -6,7 +6,11 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use http::Request;
 use serde_json::json;
-use service_kit::{net::tcp_network, outbound::{HttpClient, read_body}, tls::Role};
+use service_kit::{
+    net::tcp_network,
+    outbound::{HttpClient, read_body},
+    tls::Role,
+};
 
 use crate::{Cluster, Ports, Service, limits::READY_DEADLINE, process::Spec, wait::eventually};
 
@@ -34,7 +38,10 @@ impl S3 {
         let (dir, mut ports) = (cluster.dir().join("s3"), Ports::new());
         let address = ports.take()?;
         let (host, url) = (address.ip().to_string(), format!("https://{address}"));
-        let tls = cluster.certificates().context("the cluster has no CA")?.server_files(Role::Gateway("s3".into()), &host)?;
+        let tls = cluster
+            .certificates()
+            .context("the cluster has no CA")?
+            .server_files(Role::Gateway("s3".into()), &host)?;
         let identities = json!({ "identities": [
             { "name": "gateway", "credentials": [{ "accessKey": KEYS[0], "secretKey": KEYS[1] }], "actions": ["Admin"] },
             { "name": "anonymous", "actions": ["Admin:open", "Read:open", "Write:open", format!("List:{BUCKET}")] },
@@ -43,31 +50,60 @@ impl S3 {
         fs::write(dir.join("s3.json"), identities.to_string())?;
         let fixed = "server -s3 -s3.port.iceberg=0 -master.telemetry=false -master.volumeSizeLimitMB=1024 -volume.max=64";
         let mut args = Vec::from_iter(fixed.split(' ').map(str::to_owned));
-        args.extend([format!("-ip={host}"), format!("-ip.bind={host}"), format!("-s3.port={}", address.port())]);
+        args.extend([
+            format!("-ip={host}"),
+            format!("-ip.bind={host}"),
+            format!("-s3.port={}", address.port()),
+        ]);
         let filer = ports.take()?;
         args.push(format!("-filer.port={}", filer.port()));
-        for flag in ["master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port.grpc", "s3.port.grpc"] {
+        for flag in [
+            "master.port",
+            "master.port.grpc",
+            "volume.port",
+            "volume.port.grpc",
+            "filer.port.grpc",
+            "s3.port.grpc",
+        ] {
             args.push(format!("-{flag}={}", ports.take()?.port()));
         }
-        let paths = [("s3.config", dir.join("s3.json")), ("s3.cert.file", tls.certificate), ("s3.key.file", tls.key), ("dir", dir)];
+        let paths = [
+            ("s3.config", dir.join("s3.json")),
+            ("s3.cert.file", tls.certificate),
+            ("s3.key.file", tls.key),
+            ("dir", dir),
+        ];
         args.extend(paths.map(|(flag, path)| format!("-{flag}={}", path.display())));
         let (name, log) = ("s3".to_owned(), cluster.dir().join("s3.log"));
         let service = Service::new(Spec { name, binary, args, log, env: [].into(), admin: String::new() });
         service.start()?;
         let client = HttpClient::for_transfers(tcp_network(), Some(&tls.ca), 2)?;
         // A bucket is a folder of the filer.
-        let steps = [("POST", format!("http://{filer}/buckets/{BUCKET}/")), ("POST", format!("http://{filer}/buckets/open/")), ("PUT", format!("{url}/open/ready"))];
+        let steps = [
+            ("POST", format!("http://{filer}/buckets/{BUCKET}/")),
+            ("POST", format!("http://{filer}/buckets/open/")),
+            ("PUT", format!("{url}/open/ready")),
+        ];
         for (method, target) in steps {
             let attempt = async || {
-                let request = Request::builder().method(method).uri(&target).header("content-length", 0).body(Bytes::new()).ok()?;
+                let request = Request::builder()
+                    .method(method)
+                    .uri(&target)
+                    .header("content-length", 0)
+                    .body(Bytes::new())
+                    .ok()?;
                 client.send(request).await.ok()?.status().is_success().then_some(())
             };
-            eventually(target.clone(), 2 * READY_DEADLINE, attempt).await.with_context(|| service.log_tail())?;
+            eventually(target.clone(), 2 * READY_DEADLINE, attempt)
+                .await
+                .with_context(|| service.log_tail())?;
         }
         for gateway in cluster.gateways() {
             let flags = [("bucket", BUCKET), ("endpoint", &url), ("ca", &tls.ca.to_string_lossy())];
             gateway.service().add_args(flags.map(|(flag, value)| format!("--attachment-s3-{flag}={value}")));
-            for (name, value) in [("AWS_ACCESS_KEY_ID", KEYS[0]), ("AWS_SECRET_ACCESS_KEY", KEYS[1]), ("NO_PROXY", "*")] {
+            for (name, value) in
+                [("AWS_ACCESS_KEY_ID", KEYS[0]), ("AWS_SECRET_ACCESS_KEY", KEYS[1]), ("NO_PROXY", "*")]
+            {
                 gateway.service().set_env(name, value);
             }
         }
@@ -81,7 +117,10 @@ impl S3 {
 
     /// The listing of the gateways' bucket, as XML.
     pub async fn listing(&self) -> anyhow::Result<String> {
-        let response = self.client.send(Request::get(format!("{}/{BUCKET}?list-type=2", self.url)).body(Bytes::new())?).await?;
+        let response = self
+            .client
+            .send(Request::get(format!("{}/{BUCKET}?list-type=2", self.url)).body(Bytes::new())?)
+            .await?;
         ensure!(response.status().is_success(), "the listing has failed with {}", response.status());
         Ok(String::from_utf8(read_body(response.into_body(), 1 << 20).await?.to_bytes().into())?)
     }

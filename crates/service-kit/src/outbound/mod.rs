@@ -52,12 +52,19 @@ impl HttpClient {
     ///
     /// # Errors
     /// The file is not usable.
-    pub fn for_transfers(network: SharedNetwork, ca: Option<&Path>, idle_max: usize) -> Result<Self, TlsError> {
+    pub fn for_transfers(
+        network: SharedNetwork,
+        ca: Option<&Path>,
+        idle_max: usize,
+    ) -> Result<Self, TlsError> {
         let mut tls = public_client(ca)?;
         tls.alpn_protocols.clear();
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
         let mut client = Client::builder(TokioExecutor::new());
-        client.pool_timer(TokioTimer::new()).pool_max_idle_per_host(idle_max).http1_max_buf_size(BUFFER_BYTES);
+        client
+            .pool_timer(TokioTimer::new())
+            .pool_max_idle_per_host(idle_max)
+            .http1_max_buf_size(BUFFER_BYTES);
         Ok(Self(client.build(connector.wrap_connector(Dialer(network)))))
     }
 

@@ -69,7 +69,7 @@ impl Wanted {
         let parse = |name: &String| {
             let (hash, reader) = name.split_once('.')?;
             let is_claimed = begun.iter().any(|name| name.starts_with(hash));
-Some((parse_hash(hash)?, Want { is_claimed, ..Want::new(parse_hash(reader)?) }))
+            Some((parse_hash(hash)?, Want { is_claimed, ..Want::new(parse_hash(reader)?) }))
         };
         let bound = const { NonZeroUsize::new(WANTED_MAX).expect("the bound is not zero") };
         Ok(Self {

@@ -57,6 +57,7 @@ impl Queued {
 struct Progress {
     is_announced: bool,
     sent: u64,
+    was_damaged: bool,
 }
 
 pub(super) struct Outgoing {
@@ -219,6 +220,14 @@ impl Site {
             };
             match self.send(files, &file, &mut pace, &mut obstacles).await {
                 Err(refusal) if refusal.0.reason == Refusal::mismatch().0.reason => {
+                    // The damage may have been at the other end, so it is sent once more.
+                    let mut is_again = false;
+                    self.outgoing.update(&file, |progress| {
+                        is_again = std::mem::replace(&mut progress.was_damaged, true)
+                    });
+                    if !is_again {
+                        continue;
+                    }
                     tracing::error!(
                         file = hex::encode(file.hash),
                         "an attachment was damaged on a disk, and is not sent"

@@ -98,6 +98,10 @@ impl relay_server::Relay for Liar {
         Err(Status::unavailable("no quorum"))
     }
 
+    async fn ask_store(&self, _: Request<StoreRequest>) -> Result<Response<StoreResponse>, Status> {
+        Err(Status::unimplemented("not in this test"))
+    }
+
     async fn share_residents(
         &self,
         _: Request<pb::ShareResidentsRequest>,

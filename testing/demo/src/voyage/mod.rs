@@ -23,7 +23,8 @@ use tokio::time::sleep;
 
 use self::{
     crew::{Crew, TEXT_BYTES},
-    newcomers::Newcomers,pictures::Album,
+    newcomers::Newcomers,
+    pictures::Album,
 };
 use crate::{args::Args, progress::Progress, report};
 
@@ -64,12 +65,12 @@ async fn play(ship: &Ship, crew: &mut Crew, per_side: usize, progress: &Progress
         "ann, bob and eve aboard, and cid and dee ashore, are in one DeMLS group; eve closes her client",
     );
     let in_port = Newcomers::in_port(ship, crew).await?;
-let mut album = Album::in_port(ship).await?;
+    let mut album = Album::in_port(ship).await?;
     // The one is gus.
     ship.until_known(crew.everybody().len() + Album::PEOPLE + 1).await?;
     ship.line.cut(Cut::Stall)?;
     progress.done("the ship leaves: its line goes silent");
-album.at_sea(progress).await?;
+    album.at_sea(progress).await?;
     let at_sea = async { try_join!(both_sides(crew, per_side), kill_gateway(ship, per_side, progress)) };
     tokio::select! {
         result = at_sea => drop(result?),
@@ -93,7 +94,7 @@ album.at_sea(progress).await?;
 
     let mut findings: Vec<_> = verdict.faults.iter().map(ToString::to_string).collect();
     findings.extend(newcomers.check(crew, progress).await);
-findings.extend(album.check(progress).await);
+    findings.extend(album.check(progress).await);
     let member = crew.everybody()[0].id().as_bytes();
     findings.extend(check_access(&ship.cluster, &crew.group, member, &[].into()).await?);
     progress.finish();

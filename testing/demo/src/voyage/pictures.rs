@@ -2,7 +2,12 @@
 
 use anyhow::{Context, ensure};
 use mls_client::app::{App, GroupKind, NewFile, NewGroup, Picture};
-use testbed::{files::File, limits::STANDSTILL, ship::Ship, wait::{eventually, until}};
+use testbed::{
+    files::File,
+    limits::STANDSTILL,
+    ship::Ship,
+    wait::{eventually, until},
+};
 
 use crate::progress::Progress;
 
@@ -25,8 +30,16 @@ impl Album {
 
     pub(super) async fn in_port(ship: &Ship) -> anyhow::Result<Self> {
         let (clients, aboard, ashore) = (ship.cluster.clients(), ship.aboard(0), ship.ashore());
-        let members = [clients.app("hal", aboard.address()).await?, clients.app("ida", aboard.address()).await?, clients.app("joe", ashore.address()).await?];
-        let new = NewGroup { kind: GroupKind::Demls, members: vec!["ida".into(), "joe".into()], ..NewGroup::default() };
+        let members = [
+            clients.app("hal", aboard.address()).await?,
+            clients.app("ida", aboard.address()).await?,
+            clients.app("joe", ashore.address()).await?,
+        ];
+        let new = NewGroup {
+            kind: GroupKind::Demls,
+            members: vec!["ida".into(), "joe".into()],
+            ..NewGroup::default()
+        };
         let group = members[0].create(new).await?.id().to_string();
         for member in &members {
             until("a Welcome", STANDSTILL, || member.group(&group).ok()?.state().ok()).await?;
@@ -49,12 +62,15 @@ impl Album {
 
     /// Returns what is wrong.
     pub(super) async fn check(&self, progress: &Progress) -> Option<String> {
-        let looks = self.members.iter().flat_map(|member| self.posts.iter().map(|post| self.look_at(member, post)));
+        let looks =
+            self.members.iter().flat_map(|member| self.posts.iter().map(|post| self.look_at(member, post)));
         let seen = futures::future::try_join_all(looks).await;
         for member in &self.members {
             member.stop().await;
         }
-        seen.inspect(|_| progress.done("both pictures have crossed the line")).err().map(|error| format!("{error:#}"))
+        seen.inspect(|_| progress.done("both pictures have crossed the line"))
+            .err()
+            .map(|error| format!("{error:#}"))
     }
 
     async fn look_at(&self, member: &App, (id, file): &(String, File)) -> anyhow::Result<()> {

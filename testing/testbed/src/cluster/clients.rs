@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Security, Store,
-app::{App, Settings},    dimls::remote::Remote,
+    app::{App, Settings},
+    dimls::remote::Remote,
 };
 
 use super::Certificates;
@@ -34,7 +35,8 @@ impl Clients {
 
     /// A running app with its state in memory.
     pub async fn app(&self, name: &str, address: &str) -> anyhow::Result<App> {
-        let client = self.open(name, address, Store::in_memory()?, Options::default(), Randomness::from_os())?;
+        let client =
+            self.open(name, address, Store::in_memory()?, Options::default(), Randomness::from_os())?;
         let remote = self.remote(client.id(), address)?;
         let app = App::new(client, remote, Settings::default())?;
         app.start().await?;

@@ -61,7 +61,7 @@ mod tests {
             Layout { preview: &[0; MAX_PREVIEW_BYTES + 1], ..good },
         );
         for sent in [good, svg, large, Layout { height: 0, ..good }, Layout { width: u32::MAX, ..good }] {
-            let group = group_log::GroupId::new("group").unwrap().into();
+            let group = crate::model::AnyGroupId::Logged(group_log::GroupId::new("group").unwrap());
             let mut content = Content::new([0; 16], b"ann", &group, Part::text(Part::RENDER, ""));
             sent.add_to(&mut content, "00");
             assert_eq!(

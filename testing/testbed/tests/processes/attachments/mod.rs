@@ -7,7 +7,12 @@ mod store;
 use std::{fs, time::Duration};
 
 use mls_client::app::{App, Group, GroupKind, NewGroup};
-use testbed::{Cluster, ClusterOptions, cluster::Gateway, files::{Caller, File}, wait::eventually};
+use testbed::{
+    Cluster, ClusterOptions,
+    cluster::Gateway,
+    files::{Caller, File},
+    wait::eventually,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -37,7 +42,9 @@ pub fn count(gateway: &Gateway, folder: &str) -> usize {
 /// Two gateways with a data directory each.
 fn prepare(flags: &[&str]) -> Cluster {
     let gateway_args = flags.iter().map(|flag| format!("--attachment-{flag}")).collect();
-    let cluster = Cluster::prepare(ClusterOptions { nodes: 1, gateways: 2, gateway_args, ..ClusterOptions::default() }).unwrap();
+    let cluster =
+        Cluster::prepare(ClusterOptions { nodes: 1, gateways: 2, gateway_args, ..ClusterOptions::default() })
+            .unwrap();
     for gateway in cluster.gateways() {
         gateway.service().add_args([format!("--data-dir={}", gateway.data_dir().display())]);
     }
@@ -56,7 +63,8 @@ async fn app(cluster: &Cluster, gateway: usize, name: &str) -> App {
 
 /// A group of `creator` and Bob, as each of them has it.
 async fn with_bob(creator: &App, bob: &App, kind: GroupKind) -> (Group, Group) {
-    let group = creator.create(NewGroup { kind, members: vec!["bob".into()], ..NewGroup::default() }).await.unwrap();
+    let group =
+        creator.create(NewGroup { kind, members: vec!["bob".into()], ..NewGroup::default() }).await.unwrap();
     if kind == GroupKind::Dimls {
         bob.join_dimls().await.unwrap();
     }

@@ -8,18 +8,24 @@ use super::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn posts_with_files_keep_their_order_and_one_that_is_refused_holds_up_nothing() {
     let cluster = prepare(&[]);
-cluster.gateways()[0].service().set_env("CONCORDAT_ATTACHMENT_PERSON_BYTES", "1000000");
+    cluster.gateways()[0].service().set_env("CONCORDAT_ATTACHMENT_PERSON_BYTES", "1000000");
     cluster.launch().await.unwrap();
-    let (ann, bob, gateway) = (app(&cluster, 0, "ann").await, app(&cluster, 0, "bob").await, &cluster.gateways()[0]);
+    let (ann, bob, gateway) =
+        (app(&cluster, 0, "ann").await, app(&cluster, 0, "bob").await, &cluster.gateways()[0]);
     let picture = Picture { width: 4, height: 3, preview: "small".into(), preview_type: "image/png".into() };
     let file = |bytes| NewFile::new(vec![7; bytes], "a.png", "image/png");
-    let texts = |group: &Group| Vec::from_iter(group.timeline(&Page::default()).unwrap().items.into_iter().map(|item| item.text));
+    let texts = |group: &Group| {
+        Vec::from_iter(group.timeline(&Page::default()).unwrap().items.into_iter().map(|item| item.text))
+    };
     let mut failed = Vec::new();
     for kind in [GroupKind::Mls, GroupKind::Demls, GroupKind::Dimls] {
         let (group, theirs) = with_bob(&ann, &bob, kind).await;
         gateway.service().signal(Signal::Stop).await.unwrap();
         let cancelled = group.post_files("cancelled", vec![file(10)]).await.unwrap();
-        let first = group.post_files("draft", vec![file(10), file(100_000).with_picture(picture.clone())]).await.unwrap();
+        let first = group
+            .post_files("draft", vec![file(10), file(100_000).with_picture(picture.clone())])
+            .await
+            .unwrap();
         let large = group.post_files("draft", vec![file(1_000_000)]).await.unwrap();
         group.edit(&first, "first").await.unwrap();
         group.edit(&large, "large").await.unwrap();
@@ -35,7 +41,10 @@ cluster.gateways()[0].service().set_env("CONCORDAT_ATTACHMENT_PERSON_BYTES", "10
         assert_eq!(texts(&theirs), ["first", "last"], "{kind:?}");
         let received = theirs.item(&first).unwrap().unwrap();
         assert_eq!(received.pictures, [None, Some(picture.clone())]);
-        assert!(bob.attachment_store().download(&received.attachments[1], |_, _| {}).await.unwrap() == [7; 100_000]);
+        assert!(
+            bob.attachment_store().download(&received.attachments[1], |_, _| {}).await.unwrap()
+                == [7; 100_000]
+        );
         assert_eq!(ann.queued_file(&received.attachments[1]).unwrap(), None);
         assert_eq!((item(&first).upload, item(&large).failure.unwrap().reason), (None, ErrorReason::Quota));
         failed.push((group, theirs, large));
@@ -45,6 +54,9 @@ cluster.gateways()[0].service().set_env("CONCORDAT_ATTACHMENT_PERSON_BYTES", "10
     for (group, theirs, large) in failed {
         group.retry(&large).await.unwrap();
         until("the retried post", async || texts(&theirs) == ["first", "last", "large"]).await;
-        bob.attachment_store().download(&theirs.item(&large).unwrap().unwrap().attachments[0], |_, _| {}).await.unwrap();
+        bob.attachment_store()
+            .download(&theirs.item(&large).unwrap().unwrap().attachments[0], |_, _| {})
+            .await
+            .unwrap();
     }
 }

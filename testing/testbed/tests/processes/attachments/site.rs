@@ -10,7 +10,11 @@ use super::*;
 use crate::released_reader;
 
 const BYTES: u64 = 2_000_000;
-const LINE: Quality = Quality { delay: Duration::from_millis(10), jitter: Duration::ZERO, bandwidth: NonZeroU64::new(BYTES / 3) };
+const LINE: Quality = Quality {
+    delay: Duration::from_millis(10),
+    jitter: Duration::ZERO,
+    bandwidth: NonZeroU64::new(BYTES / 3),
+};
 
 async fn shows(gateway: &Gateway, field: &str, value: u64) {
     until(field, async || gateway.service().status().await.unwrap()[field] == value).await;
@@ -25,8 +29,11 @@ async fn interrupt(ship: &Ship, crossed: impl Fn() -> u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_crosses_once_in_either_direction_despite_a_flap_and_restarts() {
-    let ship = Ship::start(ShipOptions { nodes: 1, gateways_aboard: 2, ..ShipOptions::default() }).await.unwrap();
-    let at = |gateway: usize, person| Caller::new(&ship.cluster, &ship.cluster.gateways()[gateway], person).unwrap();
+    let ship =
+        Ship::start(ShipOptions { nodes: 1, gateways_aboard: 2, ..ShipOptions::default() }).await.unwrap();
+    let at = |gateway: usize, person| {
+        Caller::new(&ship.cluster, &ship.cluster.gateways()[gateway], person).unwrap()
+    };
     let (cid, ann, bob) = (at(0, "cid"), at(1, "ann"), at(2, "bob"));
     let [from_sea, from_land] = [(); 2].map(|()| File::random(BYTES as usize));
     until_got(&ann, &File::random(16), refused("404 NOT_FOUND")).await;
@@ -46,7 +53,8 @@ async fn a_file_crosses_once_in_either_direction_despite_a_flap_and_restarts() {
     shows(&ship.aboard(0), "attachment_backlog_files", 0).await;
     assert!(crossed().outbound < BYTES * 13 / 10 && crossed().inbound < BYTES / 10, "{:?}", crossed());
 
-    let (first, second, ()) = tokio::join!(ann.get(&from_land), bob.get(&from_land), interrupt(&ship, || crossed().inbound));
+    let (first, second, ()) =
+        tokio::join!(ann.get(&from_land), bob.get(&from_land), interrupt(&ship, || crossed().inbound));
     assert!(first.is_err() && second.is_err());
     for reader in [&ann, &bob] {
         until_got(reader, &from_land, refused("503 PENDING")).await;
@@ -57,7 +65,10 @@ async fn a_file_crosses_once_in_either_direction_despite_a_flap_and_restarts() {
 
     app(&ship.cluster, 0, "cid").await.delete_account().await.unwrap();
     until_got(&bob, &from_land, refused("410 DELETED")).await;
-    until("the site's copy to be deleted", async || count(&ship.aboard(0), "files") + count(&ship.aboard(1), "files") == 1).await;
+    until("the site's copy to be deleted", async || {
+        count(&ship.aboard(0), "files") + count(&ship.aboard(1), "files") == 1
+    })
+    .await;
 }
 
 /// The sample is a site's folder with one file from 1970, long expired if it had been sent.
@@ -72,8 +83,8 @@ async fn a_store_of_version_1_opens_and_its_unsent_file_has_not_expired() {
     }
     ship.cluster.launch().await.unwrap();
     let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "bob").unwrap();
-until_got(&at(&ship.ashore()), &File::of("a picture"), Ok(())).await;
-until_got(&at(&ship.aboard(0)), &File::of("a picture"), refused("410 DELETED")).await;
+    until_got(&at(&ship.ashore()), &File::of("a picture"), Ok(())).await;
+    until_got(&at(&ship.aboard(0)), &File::of("a picture"), refused("410 DELETED")).await;
     restart(&ship.aboard(0)).await;
     until("the sweep to find it", async || count(&ship.aboard(0), "files") == 0).await;
 }
@@ -84,10 +95,18 @@ async fn a_released_client_reads_a_post_with_a_preview() {
     let ship = Ship::start(ShipOptions { nodes: 1, ..ShipOptions::default() }).await.unwrap();
     let released = async |args: &[&str]| released_reader::run(&old, &ship, &ship.ashore(), "cid", args).await;
     released(&["identity", "cid"]).await;
-    let group = app(&ship.cluster, 0, "ann").await.create(NewGroup { members: vec!["cid".into()], ..NewGroup::default() }).await.unwrap();
+    let group = app(&ship.cluster, 0, "ann")
+        .await
+        .create(NewGroup { members: vec!["cid".into()], ..NewGroup::default() })
+        .await
+        .unwrap();
     released(&["join", "--wait", "30"]).await;
-    let picture = Picture { width: 4, height: 3, preview: vec![1; 4000].into(), preview_type: "image/png".into() };
-    group.post_files("look", vec![NewFile::new("data", "a.png", "image/png").with_picture(picture)]).await.unwrap();
+    let picture =
+        Picture { width: 4, height: 3, preview: vec![1; 4000].into(), preview_type: "image/png".into() };
+    group
+        .post_files("look", vec![NewFile::new("data", "a.png", "image/png").with_picture(picture)])
+        .await
+        .unwrap();
     group.flush().await.unwrap();
     let shown = released(&["timeline"]).await;
     assert!(shown.contains(r#"(file "a.png" of 4 bytes): look"#), "{shown}");

@@ -16,7 +16,9 @@ const LIMITS: [&str; 2] = ["person-bytes=3000000", "store-bytes=5000000"];
 /// Sends half of a file, and then nothing.
 async fn put_half(caller: Caller, file: File) -> Result<u16, String> {
     let half = stream::iter([Ok::<_, Infallible>(Frame::data(file.data.slice(..file.data.len() / 2)))]);
-    caller.put_body(&file.hash, file.data.len(), Body::new(StreamBody::new(half.chain(stream::pending())))).await
+    caller
+        .put_body(&file.hash, file.data.len(), Body::new(StreamBody::new(half.chain(stream::pending()))))
+        .await
 }
 
 async fn is_safe_to_expose(cluster: &Cluster, is_stored: impl AsyncFn(&File) -> bool) {
@@ -51,17 +53,27 @@ async fn is_safe_to_expose(cluster: &Cluster, is_stored: impl AsyncFn(&File) -> 
     assert_eq!(ann.put(&File::random(1_500_000)).await, refused("507 QUOTA"));
     let (page, empty) = (File::of("<script>alert(1)</script>"), File::of(""));
     for small in [&page, &empty, &File::random(2_500_000)] {
-        assert_eq!((eve.with("content-type", "text/html").put(small).await, elsewhere.get(small).await), (Ok(201), Ok(())));
+        assert_eq!(
+            (eve.with("content-type", "text/html").put(small).await, elsewhere.get(small).await),
+            (Ok(201), Ok(()))
+        );
     }
     let served = ann.open(&page.hash).await.unwrap();
-    let headers = ["content-type", "x-content-type-options", "content-disposition"].map(|name| &served.headers()[name]);
+    let headers =
+        ["content-type", "x-content-type-options", "content-disposition"].map(|name| &served.headers()[name]);
     assert_eq!(headers, ["application/octet-stream", "nosniff", "attachment"]);
     assert_eq!(at(0, "cid").put(&File::random(1_000_000)).await, refused("507 STORE_FULL"));
 
-    let (laptop, phone, bob) = (app(cluster, 0, "ann;device=laptop").await, app(cluster, 0, "ann;device=phone").await, app(cluster, 0, "bob").await);
+    let (laptop, phone, bob) = (
+        app(cluster, 0, "ann;device=laptop").await,
+        app(cluster, 0, "ann;device=phone").await,
+        app(cluster, 0, "bob").await,
+    );
     for kind in [GroupKind::Mls, GroupKind::Demls] {
         let (group, _) = with_bob(&laptop, &bob, kind).await;
-        let put = async |person| at(0, person).with("concordat-group", &group.id().to_string()).put(&File::random(16)).await;
+        let put = async |person| {
+            at(0, person).with("concordat-group", &group.id().to_string()).put(&File::random(16)).await
+        };
         assert_eq!((put("bob").await, put("eve").await), (Ok(201), refused("403 PERMISSION_DENIED")));
         group.remove(&["bob"]).await.unwrap();
         until("Bob to be refused", async || put("bob").await == refused("403 PERMISSION_DENIED")).await;
@@ -76,13 +88,19 @@ async fn is_safe_to_expose(cluster: &Cluster, is_stored: impl AsyncFn(&File) -> 
 
     laptop.delete_account().await.unwrap();
     until("Ann's file to be deleted", async || !is_stored(&file).await).await;
-    assert_eq!((elsewhere.put(&file).await, elsewhere.get(&file).await), (refused("410 DELETED"), refused("410 DELETED")));
+    assert_eq!(
+        (elsewhere.put(&file).await, elsewhere.get(&file).await),
+        (refused("410 DELETED"), refused("410 DELETED"))
+    );
     assert_eq!(eve.get(&page).await, Ok(()));
 
     gateways[0].service().add_args(["--attachment-retain-seconds=2".into()]);
     restart(&gateways[0]).await;
     let brief = File::random(16);
-    until("a file to expire, although it is uploaded again and again", async || eve.put(&brief).await == refused("410 DELETED")).await;
+    until("a file to expire, although it is uploaded again and again", async || {
+        eve.put(&brief).await == refused("410 DELETED")
+    })
+    .await;
     until("it to be deleted", async || !is_stored(&brief).await && !is_stored(&page).await).await;
     until("the room to be free", async || eve.put(&File::random(2_900_000)).await == Ok(201)).await;
 }
@@ -91,8 +109,11 @@ async fn is_safe_to_expose(cluster: &Cluster, is_stored: impl AsyncFn(&File) -> 
 async fn a_folder_is_safe_to_expose() {
     let cluster = prepare(&LIMITS);
     cluster.launch().await.unwrap();
-    let has = |gateway: &Gateway, file: &File| gateway.data_dir().join("attachments/files").join(&file.hash).exists();
-    is_safe_to_expose(&cluster, async |file| cluster.gateways().iter().any(|gateway| has(gateway, file))).await;
+    let has = |gateway: &Gateway, file: &File| {
+        gateway.data_dir().join("attachments/files").join(&file.hash).exists()
+    };
+    is_safe_to_expose(&cluster, async |file| cluster.gateways().iter().any(|gateway| has(gateway, file)))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,11 +122,15 @@ async fn a_bucket_is_safe_to_expose() {
     let cluster = prepare(&LIMITS);
     let s3 = S3::start(weed, &cluster).await.unwrap();
     cluster.launch().await.unwrap();
-    is_safe_to_expose(&cluster, async |file| s3.listing().await.unwrap().contains(&format!("files/{}", file.hash))).await;
+    is_safe_to_expose(&cluster, async |file| {
+        s3.listing().await.unwrap().contains(&format!("files/{}", file.hash))
+    })
+    .await;
     s3.service.kill().await.unwrap();
     let (cid, file) = (app(&cluster, 0, "cid").await, mls_client::app::NewFile::new("file", "", ""));
     let group = cid.create(NewGroup::default()).await.unwrap();
-    let (with_file, behind_it) = (group.post_files("", vec![file]).await.unwrap(), group.post("text").await.unwrap());
+    let (with_file, behind_it) =
+        (group.post_files("", vec![file]).await.unwrap(), group.post("text").await.unwrap());
     group.flush().await.unwrap();
     assert!(group.item(&with_file).unwrap().unwrap().failure.unwrap().message.contains("STORE_UNAVAILABLE"));
     assert_eq!(group.item(&behind_it).unwrap().unwrap().delivery, mls_client::app::Delivery::Sent);
@@ -119,7 +144,8 @@ async fn files_leave_the_end_of_a_disk_to_messages() {
     fs::write(disk.0.join("other"), vec![0; 450 << 20]).unwrap();
     let (ann, file) = (Caller::new(&cluster, &cluster.gateways()[0], "ann").unwrap(), File::random(1000));
     assert_eq!(ann.put(&file).await, refused("507 STORE_FULL"));
-    let (group, _) = with_bob(&app(&cluster, 0, "ann").await, &app(&cluster, 0, "bob").await, GroupKind::Demls).await;
+    let (group, _) =
+        with_bob(&app(&cluster, 0, "ann").await, &app(&cluster, 0, "bob").await, GroupKind::Demls).await;
     group.send("still works").await.unwrap();
     fs::remove_file(disk.0.join("other")).unwrap();
     assert_eq!(ann.put(&file).await, Ok(201));
