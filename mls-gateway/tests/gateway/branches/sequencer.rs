@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use concordat_proto::files::v1::{StoreRequest, StoreResponse};
 use concordat_proto::relay::v1::{
     self as pb, link_message::Message, relay_server, relay_server::RelayServer, sequence_response::Outcome,
 };
