@@ -34,6 +34,8 @@ use super::{
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const PUT_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRIES: usize = 2;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Further files wait in the spool, where they need no memory.
 const PUTS_MAX: usize = 16;
 
@@ -80,44 +82,55 @@ impl Bucket {
             .with_allow_http(is_plain)
             .with_disable_bulk_delete(true)
             .with_retry(RetryConfig {
-                max_retries: 2,
+                max_retries: RETRIES,
                 retry_timeout: REQUEST_TIMEOUT,
                 ..RetryConfig::default()
             })
             .with_http_connector(Connector(client.clone()));
         Ok(Self { s3: s3.build()?, client, puts: Semaphore::new(PUTS_MAX) })
     }
+
+    /// The library's own uploads hold the file, or 5 MiB of it, in memory. So it only signs this request.
+    async fn put_once(&self, key: &str, spooled: &Path, bytes: u64) -> io::Result<()> {
+        let url = self.s3.signed_url(Method::PUT, &key.into(), Duration::from_secs(900)).await?;
+        // After a failed read the body is too short, which fails the request.
+        let chunks = folder::read(spooled.to_owned(), 0..bytes).await?;
+        let frames =
+            chunks.filter_map(|chunk| std::future::ready(chunk.ok().map(|chunk| Ok(Frame::data(chunk)))));
+        let request =
+            Request::put(url.as_str()).header(CONTENT_LENGTH, bytes).body(StreamBody::new(frames.boxed()));
+        let (head, body) = self.client.send_body(request.map_err(io::Error::other)?).await?.into_parts();
+        let body = read_body(body, 64 * 1024).await?.to_bytes();
+        // The rest of an error can repeat the signature.
+        let code = str::from_utf8(&body).ok().and_then(|xml| xml.split_once("<Code>")?.1.split('<').next());
+        let code = code.unwrap_or_default();
+        match head.status {
+            status if status.is_success() => Ok(()),
+            status if status == StatusCode::INSUFFICIENT_STORAGE || code.contains("QuotaExceeded") => {
+                Err(io::ErrorKind::StorageFull.into())
+            }
+            status => {
+                Err(io::Error::other(format!("the S3 server has answered an upload with {status} {code}")))
+            }
+        }
+    }
 }
 
 #[tonic::async_trait]
 impl Backend for Bucket {
-    /// The library's own uploads hold the file, or 5 MiB of it, in memory. So it only signs this request.
     async fn put(&self, key: &str, spooled: &Path, bytes: u64) -> io::Result<()> {
         let putting = async {
             let _turn = self.puts.acquire().await;
-            let url = self.s3.signed_url(Method::PUT, &key.into(), Duration::from_secs(900)).await?;
-            // After a failed read the body is too short, which fails the request.
-            let chunks = folder::read(spooled.to_owned(), 0..bytes).await?;
-            let frames =
-                chunks.filter_map(|chunk| std::future::ready(chunk.ok().map(|chunk| Ok(Frame::data(chunk)))));
-            let request = Request::put(url.as_str())
-                .header(CONTENT_LENGTH, bytes)
-                .body(StreamBody::new(frames.boxed()));
-            let (head, body) = self.client.send_body(request.map_err(io::Error::other)?).await?.into_parts();
-            let body = read_body(body, 64 * 1024).await?.to_bytes();
-            // The rest of an error can repeat the signature.
-            let code =
-                str::from_utf8(&body).ok().and_then(|xml| xml.split_once("<Code>")?.1.split('<').next());
-            let code = code.unwrap_or_default();
-            match head.status {
-                status if status.is_success() => Ok(()),
-                status if status == StatusCode::INSUFFICIENT_STORAGE || code.contains("QuotaExceeded") => {
-                    Err(io::ErrorKind::StorageFull.into())
+            // S3 servers fail a request now and then, and expect it to be repeated.
+            for _ in 0..RETRIES {
+                match self.put_once(key, spooled, bytes).await {
+                    Err(error) if error.kind() == io::ErrorKind::Other => {
+                        tokio::time::sleep(RETRY_PAUSE).await
+                    }
+                    ended => return ended,
                 }
-                status => Err(io::Error::other(format!(
-                    "the S3 server has answered an upload with {status} {code}"
-                ))),
             }
+            self.put_once(key, spooled, bytes).await
         };
         timeout(PUT_TIMEOUT, putting).await?
     }

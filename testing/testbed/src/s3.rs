@@ -86,11 +86,13 @@ impl S3 {
         ];
         for (method, target) in steps {
             let attempt = async || {
+                // The first object with data makes the server create its volumes, which can fail that request.
+                let body = Bytes::from(vec![1; if method == "PUT" { 1 << 20 } else { 0 }]);
                 let request = Request::builder()
                     .method(method)
                     .uri(&target)
-                    .header("content-length", 0)
-                    .body(Bytes::new())
+                    .header("content-length", body.len())
+                    .body(body)
                     .ok()?;
                 client.send(request).await.ok()?.status().is_success().then_some(())
             };

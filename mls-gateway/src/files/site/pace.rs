@@ -1,5 +1,5 @@
-//! When the next part of a file may cross the uplink, and how large it is. One part is under way at a time in each direction, so a new
-//! message waits for at most that part.
+//! When the next part of a file may cross the uplink, and how large it is. One part is under way at a time in each direction, so that
+//! little is ever queued in front of a message.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, Site};
 
-/// How long one part may occupy the line.
-const PART_TIME: Duration = Duration::from_millis(750);
+/// How long one part may occupy the line. A message can meet two: it may have to wait for the answer to the message before it.
+const PART_TIME: Duration = Duration::from_millis(500);
 const PART_BYTES_MIN: usize = 2 * 1024;
 /// Bounds the delay when a fast line suddenly becomes slow.
 const PART_BYTES_MAX: usize = 128 * 1024;
@@ -85,7 +85,7 @@ mod tests {
                 assert!(seconds <= 1.0, "{kbit} kbit/s: {seconds} s");
                 pace.measure(pace.part_bytes, Duration::from_secs_f64(seconds + round_trip));
             }
-            assert!(seconds > 0.7, "{kbit} kbit/s: parts stay too small");
+            assert!(seconds > 0.45, "{kbit} kbit/s: parts stay too small");
         }
     }
 

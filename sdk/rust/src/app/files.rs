@@ -9,9 +9,11 @@ use super::{
     encrypt_attachment,
 };
 use crate::{
-    content::Content,
     limits::{MAX_PREVIEW_BYTES, MAX_QUEUED_FILE_BYTES},
-    model::timeline::pictures::{Layout, PREVIEW_TYPES},
+    model::timeline::{
+        Message,
+        pictures::{Layout, PREVIEW_TYPES},
+    },
     runtime::block,
     store::uploads,
 };
@@ -127,13 +129,13 @@ fn layout(Picture { width, height, preview, preview_type }: &Picture) -> Result<
         })
 }
 
-/// `post` is the first version of a message, since edits do not repeat the previews. A file that is named twice gets its preview once, or a
-/// small message could make a reader copy megabytes.
-pub(super) fn pictures(post: Option<&Content>, attachments: &[Attachment]) -> Vec<Option<Picture>> {
+/// A file that is named twice gets its preview once, or a small message could make a reader copy megabytes.
+pub(super) fn pictures(message: Option<&Message>, attachments: &[Attachment]) -> Vec<Option<Picture>> {
+    let content = message.filter(|_| !attachments.is_empty()).and_then(Message::content);
     let mut seen = BTreeSet::new();
     let each = attachments.iter().map(|Attachment { hash, .. }| {
         let Layout { width, height, preview, preview_type } =
-            Layout::of(post.filter(|_| seen.insert(hash))?, hash)?;
+            Layout::of(content.as_ref().filter(|_| seen.insert(hash))?, hash)?;
         Some(Picture { width, height, preview: preview.to_vec().into(), preview_type: preview_type.into() })
     });
     each.collect()

@@ -15,7 +15,7 @@ use crate::{
     limits::{MAX_EXPIRY, MAX_REACTION_BYTES},
     model::timeline::{
         Header, Kind, Message, Reference, Stage, compose, direct, is_reaction, last_edit, next_version,
-        reaction_key, set_target, set_version,
+        pictures, reaction_key, set_target, set_version,
     },
     store::{
         outbox::{self, Special},
@@ -117,6 +117,7 @@ impl Group {
             set_version(edit, version);
             // The draft lets an edit change nothing but the parts.
             if let Some(current) = current.content() {
+                pictures::copy(&current, edit);
                 (edit.topic, edit.expires, edit.in_reply_to) =
                     (current.topic, current.expires, current.in_reply_to);
             }

@@ -145,7 +145,7 @@ impl<'a> Timeline<'a> {
             text,
             content_type,
             data: data.into(),
-            pictures: pictures(content.as_ref(), &attachments),
+            pictures: pictures(current.as_ref(), &attachments),
             attachments,
             upload: upload.map(|(done, total)| UploadProgress { done, total }),
             reply_to: replied.as_ref().map(|replied| replied.header.id).or(reply_to).map(|id| id.to_string()),

@@ -48,6 +48,15 @@ impl<'a> Layout<'a> {
     }
 }
 
+/// An edit repeats the layouts, because readers erase the version that it replaces.
+pub(crate) fn copy(from: &Content, edit: &mut Content) {
+    for hash in
+        super::Shown::of(&edit.part).unwrap_or_default().files.into_iter().map(|file| hex::encode(file.hash))
+    {
+        Layout::of(from, &hash).into_iter().for_each(|layout| layout.add_to(edit, &hash));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
