@@ -1,9 +1,9 @@
 // Received files. Their names and types come from the sender, so only raster images are shown, and everything else is a download.
 import { ConcordatError, type Picture, type TimelineItem } from "@concordat/client"
-import { PICTURE_TYPES } from "./preview.js"
 import { Dialog } from "./dialog.js"
 import { h, isolated, type View } from "./dom.js"
 import type { Store } from "./messenger.js"
+import { PICTURE_TYPES } from "./preview.js"
 import { redraw } from "./screen.js"
 import { complain } from "./toasts.js"
 import { button, fileSize, icon } from "./widgets.js"
@@ -51,7 +51,9 @@ export class Attachments {
     this.#pictures.set(key, attachment)
     const image = () => {
       const src = this.#loaded.get(key)?.url
-      return src ? h("img", { src, alt: name, onerror: () => this.#fail(key) }) : h("small", {}, this.#loaded.get(key)?.isLate ? "The picture has not arrived yet" : "Loading the picture …")
+      return src
+        ? h("img", { src, alt: name, onerror: () => this.#fail(key) })
+        : h("small", {}, this.#loaded.get(key)?.isLate ? "The picture has not arrived yet" : "Loading the picture …")
     }
     const enlarge = () =>
       new Dialog(isolated(name), () => [

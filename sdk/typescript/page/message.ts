@@ -99,7 +99,7 @@ export function message(item: TimelineItem, continues: boolean, context: Context
     : [
         quote(item, context, tabindex),
         item.attachments.map((attachment, index) => context.attachments.view(`${id}/${index}`, attachment, item.pictures[index], tabindex)),
-item.upload && h("progress", { max: item.upload.total, value: item.upload.done, "aria-label": "Upload" }),
+        item.upload && h("progress", { max: item.upload.total, value: item.upload.done, "aria-label": "Upload" }),
         text && h("p", { class: "text", dir: "auto" }, text),
       ]
   return h(

@@ -1,5 +1,6 @@
 // In browsers: gRPC-Web, and the state in IndexedDB.
 import { createGrpcWebTransport } from "@connectrpc/connect-web"
+import { atGateway } from "./attachments.js"
 import { Client, isOfFormat1 } from "./client.js"
 import { Host } from "./core/host.js"
 import { loadPacked } from "./core/packed.js"
@@ -7,12 +8,11 @@ import type { Tell } from "./core/protocol.js"
 import { share } from "./core/tabs.js"
 import { requireSecureContext } from "./error.js"
 import { credentials, identify } from "./gateway.js"
-import { atGateway } from "./attachments.js"
-import { gatewayStores } from "./transfers.js"
 import { IndexedDbStore } from "./indexeddb-store.js"
 import type { ClientOptions } from "./options.js"
 import { checkKeyIsGiven, seal, unseal } from "./sealed-store.js"
 import type { Store } from "./store.js"
+import { gatewayStores } from "./transfers.js"
 
 export * from "./index.js"
 export { IndexedDbStore }
@@ -32,7 +32,10 @@ export async function connect(options: ConnectOptions): Promise<Client> {
   if (options.stateKey !== undefined) requireSecureContext("an encrypted state")
   if (options.engine) requireSecureContext("a client on ts-mls")
   const transport = createGrpcWebTransport({ baseUrl: gateway, interceptors: [identify(id, token)] })
-  gatewayStores.set(transport, atGateway(gateway, () => credentials(id, token)))
+  gatewayStores.set(
+    transport,
+    atGateway(gateway, () => credentials(id, token)),
+  )
   if (typeof state !== "string") return Client.open(state, transport, options)
   // A tab that joins another tab's client opens no store.
   checkKeyIsGiven(options.stateKey, options.requireEncryptedState)

@@ -148,8 +148,8 @@ export class Client {
   static async onCore(options: ClientOptions, open: (tell: Tell) => Promise<Core>, transport?: Transport): Promise<Client> {
     check(options)
     const client = new Client(await Groups.open(clientIdOf(options), open))
-client.#transport = transport
-return client
+    client.#transport = transport
+    return client
   }
 
   /** This client's id. */

@@ -41,7 +41,11 @@ function putByXhr(url: string, body: Uint8Array<ArrayBuffer>, { headers, signal,
     request.upload.onprogress = ({ loaded }) => onProgress(loaded, body.length)
     // XMLHttpRequest follows redirects, after a 303 with a GET, so the status may be that of a sign-in page.
     const isRedirected = () => request.responseURL && request.responseURL !== new URL(url).href
-    const answer = () => ({ status: request.status, header: (name: string) => request.getResponseHeader(name), body: [toBytes(request.responseText ?? "")] })
+    const answer = () => ({
+      status: request.status,
+      header: (name: string) => request.getResponseHeader(name),
+      body: [toBytes(request.responseText ?? "")],
+    })
     request.onload = () => (isRedirected() ? reject(new Error(`redirected to ${request.responseURL}`)) : resolve(answer()))
     request.onerror = request.onabort = reject
     signal.addEventListener("abort", () => request.abort())

@@ -1,6 +1,5 @@
 // What both entries share; see node.ts and browser.ts.
 export type { AttachmentStore, FileOptions, NewFile, NewPicture } from "./attachments.js"
-export { MAX_ATTACHMENT_BYTES, type TransferOptions } from "./transfers.js"
 export { Client, type PushSubscription } from "./client.js"
 export type {
   Attachment,
@@ -12,7 +11,6 @@ export type {
   Failure,
   FoundItem,
   Picture,
-  UploadProgress,
   Quote,
   Reaction,
   SearchPage,
@@ -20,6 +18,7 @@ export type {
   TimelineChangeKind,
   TimelineItem,
   TimelinePage,
+  UploadProgress,
 } from "./core/types.js"
 export type { Built, KeyPackageInfo, Made, MemberKey, MlsEngine, MlsGroup, MlsMember, OwnKeys, Received } from "./engine.js"
 export { ConcordatError } from "./error.js"
@@ -30,4 +29,5 @@ export type { ClientOptions } from "./options.js"
 export { type Device, deviceOf, personOf, type Right, type Rights, type Role, type Roles } from "./people.js"
 export type { Snapshot } from "./snapshot.js"
 export { MemoryStore, type Store } from "./store.js"
+export { MAX_ATTACHMENT_BYTES, type TransferOptions } from "./transfers.js"
 export { tsMls } from "./ts-mls.js"

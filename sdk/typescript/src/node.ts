@@ -2,14 +2,14 @@
 import { setMaxListeners } from "node:events"
 import { resolve } from "node:path"
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node"
+import { atGateway } from "./attachments.js"
 import { Client } from "./client.js"
 import { FileStore } from "./file-store.js"
 import { credentials, identify } from "./gateway.js"
-import { atGateway } from "./attachments.js"
-import { gatewayStores } from "./transfers.js"
 import { sendOver } from "./http2.js"
 import type { ClientOptions } from "./options.js"
 import type { Store } from "./store.js"
+import { gatewayStores } from "./transfers.js"
 
 export * from "./index.js"
 export { FileStore }
@@ -38,7 +38,10 @@ export async function connect(options: ConnectOptions): Promise<Client> {
     Object.fromEntries(Object.entries({ ca, cert, key }).map(([name, value]) => [name, value && Buffer.from(value)]))
   const sessionManager = new Http2SessionManager(gateway, { pingIntervalMs: PING_MS }, gateway.startsWith("https:") ? pem(options) : {})
   const transport = createGrpcTransport({ baseUrl: gateway, interceptors: [identify(id, token)], sessionManager })
-  gatewayStores.set(transport, atGateway(gateway, () => credentials(id, token), sendOver(sessionManager)))
+  gatewayStores.set(
+    transport,
+    atGateway(gateway, () => credentials(id, token), sendOver(sessionManager)),
+  )
   // Every stream and pause of every group listens to it, which Node.js would take for a leak.
   const closed = new AbortController()
   setMaxListeners(Number.POSITIVE_INFINITY, closed.signal)

@@ -36,7 +36,8 @@ export function gatewayStore(transport: Transport | undefined, more: Record<stri
   return { ...store, headers: async () => ({ ...(await store.headers()), ...Object.fromEntries(given) }) }
 }
 
-export const tooLarge = () => new ConcordatError("TOO_LARGE", `an attachment has at most ${MAX_ATTACHMENT_BYTES} bytes: send a smaller file, or a link`)
+export const tooLarge = () =>
+  new ConcordatError("TOO_LARGE", `an attachment has at most ${MAX_ATTACHMENT_BYTES} bytes: send a smaller file, or a link`)
 
 export function put(store: Endpoint, url: string, ciphertext: Uint8Array, options: TransferOptions): Promise<void> {
   return watched(store, options, async (transfer) => {
@@ -66,35 +67,37 @@ export function get(store: Endpoint, url: string, size: number, options: Transfe
 
 async function watched<T>(store: Endpoint, { onProgress, signal }: TransferOptions, run: (transfer: Transfer) => Promise<T>): Promise<T> {
   const headers = await store.headers()
-    signal?.throwIfAborted()
-    const stop = new AbortController()
-    const abort = () => stop.abort()
-    signal?.addEventListener("abort", abort)
-    let idle = setTimeout(abort, IDLE_MS)
-    const progress = (done: number, total: number) => {
-      if (stop.signal.aborted) return
-      clearTimeout(idle)
-      idle = setTimeout(abort, IDLE_MS)
-      onProgress?.(done, total)
-    }
-    try {
-      return await run({ headers, signal: stop.signal, onProgress: progress })
-    } catch (cause) {
-      signal?.throwIfAborted()
-      if (cause instanceof ConcordatError) throw cause
-      const message = "the attachment store cannot be reached, or redirects: check its address, the network and, in a browser, its CORS headers"
-      throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, {}, true, 0, { cause })
-    } finally {
-      abort()
-      clearTimeout(idle)
-      signal?.removeEventListener("abort", abort)
-    }
+  signal?.throwIfAborted()
+  const stop = new AbortController()
+  const abort = () => stop.abort()
+  signal?.addEventListener("abort", abort)
+  let idle = setTimeout(abort, IDLE_MS)
+  const progress = (done: number, total: number) => {
+    if (stop.signal.aborted) return
+    clearTimeout(idle)
+    idle = setTimeout(abort, IDLE_MS)
+    onProgress?.(done, total)
   }
+  try {
+    return await run({ headers, signal: stop.signal, onProgress: progress })
+  } catch (cause) {
+    signal?.throwIfAborted()
+    if (cause instanceof ConcordatError) throw cause
+    const message = "the attachment store cannot be reached, or redirects: check its address, the network and, in a browser, its CORS headers"
+    throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, {}, true, 0, { cause })
+  } finally {
+    abort()
+    clearTimeout(idle)
+    signal?.removeEventListener("abort", abort)
+  }
+}
 
 async function check({ status, header, body }: Answer): Promise<void> {
   // A gateway without attachments answers with 200, as to an unknown gRPC call.
   if (header("content-type")?.startsWith("application/grpc"))
-    throw new ConcordatError("ATTACHMENT_UNAVAILABLE", "this gateway serves no attachments: upgrade it, or use a store of your own", { cause: "NO_STORE" })
+    throw new ConcordatError("ATTACHMENT_UNAVAILABLE", "this gateway serves no attachments: upgrade it, or use a store of your own", {
+      cause: "NO_STORE",
+    })
   if (status >= 200 && status < 300) return
   let message = `the attachment store has answered ${status}: check its address, its token and its limits`
   const cause = header("concordat-reason")

@@ -256,7 +256,10 @@ test("both sites talk during a cut, and the backlog drains afterwards", async ()
 test("a picture is sent on each side of a cut, and both arrive after the heal", async () => {
   await setLink("cut")
   const shown = (page: Page, text: string) => loaded(message(page, text).getByRole("img", { name: "lighthouse.png" }))
-  for (const [page, text] of [[ann, "Seen from the pier"], [bob, "Seen from the deck"]] as const) {
+  for (const [page, text] of [
+    [ann, "Seen from the pier"],
+    [bob, "Seen from the deck"],
+  ] as const) {
     await attach(page, "lighthouse.png", "image/png", await photo())
     await say(page, text)
     await shown(page, text)

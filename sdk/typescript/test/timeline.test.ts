@@ -346,13 +346,19 @@ for (const kind of ["mls", "demls", "dimls"] as const) {
     const data = new Uint8Array(kind === "mls" ? MAX_ATTACHMENT_BYTES : 300_000).fill(7)
     const picture = { width: 4, height: 3, preview: Uint8Array.of(1, 2), previewType: "image/png" }
     const group = offline.group(groupId) ?? assert.fail()
-    await assert.rejects(group.post("", { files: [{ data: picture.preview, picture: { ...picture, previewType: "image/svg+xml" } }] }), { reason: "MALFORMED" })
+    await assert.rejects(group.post("", { files: [{ data: picture.preview, picture: { ...picture, previewType: "image/svg+xml" } }] }), {
+      reason: "MALFORMED",
+    })
     const id = await group.post("look", { files: [{ data, picture }] })
     const queued = (await group.item(id)) ?? assert.fail()
     const attachment = queued.attachments[0] ?? assert.fail()
     assert.deepEqual(queued.upload, { done: 0, total: data.length + 16 })
     assert.equal(Buffer.compare(await offline.attachmentStore().download(attachment), data), 0)
-    await assert.rejects(bob.attachmentStore().download(attachment), { reason: "ATTACHMENT_UNAVAILABLE", isTemporary: true, facts: { cause: "NOT_FOUND" } })
+    await assert.rejects(bob.attachmentStore().download(attachment), {
+      reason: "ATTACHMENT_UNAVAILABLE",
+      isTemporary: true,
+      facts: { cause: "NOT_FOUND" },
+    })
     await offline.close()
     const arrived = bob.once("message")
     await newPerson(t, 600, again)

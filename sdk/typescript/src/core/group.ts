@@ -1,6 +1,7 @@
 // A group of the core. It mirrors the group's state, so that a program can read that without waiting.
-import { toPosted } from "../attachments.js"
+
 import { names, optionalText, text, whole } from "../arguments.js"
+import { toPosted } from "../attachments.js"
 import { toBytes } from "../bytes.js"
 import { ConcordatError } from "../error.js"
 import type { ChatMessage, KeyChange } from "../events.js"
