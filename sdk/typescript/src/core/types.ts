@@ -1,6 +1,6 @@
 // Generated from the Rust types by `make references`. Do not edit.
 
-export type Action = { "type": "join", trustGateway: boolean, } | { "type": "invite", clients: Array<string>, } | { "type": "remove", clients: Array<string>, } | { "type": "update" } | { "type": "send", data: Uint8Array, } | { "type": "messages", after: number, } | { "type": "keys" } | { "type": "sync" } | { "type": "leave" } | { "type": "delete" } | { "type": "forget" } | { "type": "accept" } | { "type": "decline" } | { "type": "rename", name: string, } | { "type": "setRights", rights: Array<string>, } | { "type": "setRole", person: string, role: string, } | { "type": "page", before: number | undefined, limit: number, } | { "type": "sendQuietly", data: Uint8Array, } | { "type": "sendTransient", data: Uint8Array, } | { "type": "queue", data: Uint8Array, isQuiet: boolean, } | { "type": "waiting" } | { "type": "cancel", id: number, } | { "type": "flush" } | { "type": "post", text: string, replyTo: string | undefined, thread: string | undefined, expiresInMs: number | undefined, attachments: Array<Attachment>, } | { "type": "react", id: string, emoji: string, } | { "type": "unreact", id: string, emoji: string, } | { "type": "edit", id: string, text: string, } | { "type": "deleteMessage", id: string, } | { "type": "timeline", anchor: Anchor, limit: number, thread: string | undefined, withQuiet: boolean, withChanges: boolean, } | { "type": "diff", since: string, limit: number, thread: string | undefined, withQuiet: boolean, withChanges: boolean, } | { "type": "retry", id: string, } | { "type": "discard", id: string, } | { "type": "item", id: string, } | { "type": "markRead", upTo: string | undefined, } | { "type": "mute", forMs: number | undefined, } | { "type": "unmute" } | { "type": "mutedUntil" };
+export type Action = { "type": "join", trustGateway: boolean, } | { "type": "invite", clients: Array<string>, } | { "type": "remove", clients: Array<string>, } | { "type": "update" } | { "type": "send", data: Uint8Array, } | { "type": "messages", after: number, } | { "type": "keys" } | { "type": "sync" } | { "type": "leave" } | { "type": "delete" } | { "type": "forget" } | { "type": "accept" } | { "type": "decline" } | { "type": "rename", name: string, } | { "type": "setRights", rights: Array<string>, } | { "type": "setRole", person: string, role: string, } | { "type": "page", before: number | undefined, limit: number, } | { "type": "sendQuietly", data: Uint8Array, } | { "type": "sendTransient", data: Uint8Array, } | { "type": "queue", data: Uint8Array, isQuiet: boolean, } | { "type": "waiting" } | { "type": "cancel", id: number, } | { "type": "flush" } | { "type": "post", text: string, replyTo: string | undefined, thread: string | undefined, expiresInMs: number | undefined, attachments: Array<Attachment>, files: Array<PostedFile>, } | { "type": "react", id: string, emoji: string, } | { "type": "unreact", id: string, emoji: string, } | { "type": "edit", id: string, text: string, } | { "type": "deleteMessage", id: string, } | { "type": "timeline", anchor: Anchor, limit: number, thread: string | undefined, withQuiet: boolean, withChanges: boolean, } | { "type": "diff", since: string, limit: number, thread: string | undefined, withQuiet: boolean, withChanges: boolean, } | { "type": "retry", id: string, } | { "type": "discard", id: string, } | { "type": "item", id: string, } | { "type": "markRead", upTo: string | undefined, } | { "type": "mute", forMs: number | undefined, } | { "type": "unmute" } | { "type": "mutedUntil" };
 
 export type Anchor = { "type": "newest" } | { "type": "before", id: string, } | { "type": "after", id: string, } | { "type": "around", id: string, } | { "type": "firstUnread" };
 
@@ -629,6 +629,29 @@ export type Output = { "type": "call", call: number, path: string, message: Uint
 device: string | undefined, } | { "type": "cancel", call: number, } | { "type": "consumed", call: number, messages: number, } | { "type": "reply", number: number, value: unknown, } | { "type": "failed", number: number, failure: ErrorInfo, } | { "type": "view", view: GroupState, } | { "type": "event", group: string | undefined, event: EventKind, };
 
 /**
+ * What a timeline needs to lay out a picture before it is downloaded. The sender has chosen all of its fields.
+ */
+export type Picture = {
+/**
+ * In pixels, from 1 to 65535.
+ */
+width: number,
+/**
+ * In pixels, from 1 to 65535.
+ */
+height: number,
+/**
+ * A small image of up to 4000 bytes, or empty.
+ */
+preview: Uint8Array,
+/**
+ * `image/jpeg`, `image/png`, `image/webp` or `image/gif`. Empty without a preview.
+ */
+previewType: string, };
+
+export type PostedFile = { data: Uint8Array, filename: string, contentType: string, picture: Picture | undefined, };
+
+/**
  * A change that is stored and has not completed.
  */
 export type QueuedChange = {
@@ -704,7 +727,7 @@ people: Array<string>,
  */
 isOwn: boolean, };
 
-export type Request = { "type": "start" } | { "type": "stop" } | { "type": "groups" } | { "type": "create", kind: GroupKind, id: string | undefined, members: Array<string>, name: string | undefined, rights: Array<string> | undefined, region: string | undefined, } | { "type": "createSuccessor", after: string, members: Array<string>, } | { "type": "direct", person: string, kind: GroupKind, } | { "type": "connection" } | { "type": "conversations", groups: Array<string> | undefined, } | { "type": "search", group: string | undefined, text: string, limit: number, cursor: string | undefined, } | { "type": "takeNotifications" } | { "type": "encryptAttachment", data: Uint8Array, filename: string, contentType: string, } | { "type": "decryptAttachment", attachment: Attachment, ciphertext: Uint8Array, } | { "type": "storeAddress", store: string, attachment: Attachment, } | { "type": "exportHistory", key: Uint8Array, groups: Array<string> | undefined, } | { "type": "importHistory", archive: Uint8Array, key: Uint8Array, } | { "type": "joinDimls" } | { "type": "syncAll" } | { "type": "networkChanged" } | { "type": "sendWhatIsLeft" } | { "type": "wakeupKey" } | { "type": "registerWakeup", endpoint: string, publicKey: Uint8Array, authSecret: Uint8Array, } | { "type": "forgetWakeup", endpoint: string, } | { "type": "setVerified", member: string, signatureKey: Uint8Array, isVerified: boolean, } | { "type": "devices" } | { "type": "revokeDevice", client: string, } | { "type": "joinOwnGroups" } | { "type": "deleteAccount" } | { "type": "signOut" } | { "type": "lostGroups" } | { "type": "dismissLostGroup", group: string, } | { "type": "setBlocked", person: string, isBlocked: boolean, } | { "type": "blocked" } | { "type": "waitingChanges" } | { "type": "cancelChange", group: string | undefined, id: number, } | { "type": "inGroup", group: string, action: Action, };
+export type Request = { "type": "start" } | { "type": "stop" } | { "type": "groups" } | { "type": "create", kind: GroupKind, id: string | undefined, members: Array<string>, name: string | undefined, rights: Array<string> | undefined, region: string | undefined, } | { "type": "createSuccessor", after: string, members: Array<string>, } | { "type": "direct", person: string, kind: GroupKind, } | { "type": "connection" } | { "type": "conversations", groups: Array<string> | undefined, } | { "type": "search", group: string | undefined, text: string, limit: number, cursor: string | undefined, } | { "type": "takeNotifications" } | { "type": "encryptAttachment", data: Uint8Array, filename: string, contentType: string, } | { "type": "decryptAttachment", attachment: Attachment, ciphertext: Uint8Array, } | { "type": "queuedFile", attachment: Attachment, } | { "type": "deviceHeader" } | { "type": "storeAddress", store: string, attachment: Attachment, } | { "type": "exportHistory", key: Uint8Array, groups: Array<string> | undefined, } | { "type": "importHistory", archive: Uint8Array, key: Uint8Array, } | { "type": "joinDimls" } | { "type": "syncAll" } | { "type": "networkChanged" } | { "type": "sendWhatIsLeft" } | { "type": "wakeupKey" } | { "type": "registerWakeup", endpoint: string, publicKey: Uint8Array, authSecret: Uint8Array, } | { "type": "forgetWakeup", endpoint: string, } | { "type": "setVerified", member: string, signatureKey: Uint8Array, isVerified: boolean, } | { "type": "devices" } | { "type": "revokeDevice", client: string, } | { "type": "joinOwnGroups" } | { "type": "deleteAccount" } | { "type": "signOut" } | { "type": "lostGroups" } | { "type": "dismissLostGroup", group: string, } | { "type": "setBlocked", person: string, isBlocked: boolean, } | { "type": "blocked" } | { "type": "waitingChanges" } | { "type": "cancelChange", group: string | undefined, id: number, } | { "type": "inGroup", group: string, action: Action, };
 
 /**
  * A part of the results of a search.
@@ -861,7 +884,15 @@ failure: Failure | undefined,
 /**
  * Set if the item is no message. `sender` and `person` are then who has made the change, or empty if that is not known.
  */
-change: TimelineChange | undefined, };
+change: TimelineChange | undefined,
+/**
+ * For each of `attachments`, in the same order: its size in pixels and its preview, if the sender has given them.
+ */
+pictures: Array<Picture | undefined>,
+/**
+ * Set while a post with queued files is in the outbox.
+ */
+upload: UploadProgress | undefined, };
 
 /**
  * A part of a timeline.
@@ -883,3 +914,16 @@ hasNewer: boolean,
  * Whether a limit has deleted older messages from this device. Only the oldest page says so.
  */
 isTrimmed: boolean, };
+
+/**
+ * How far the files of a post are uploaded.
+ */
+export type UploadProgress = {
+/**
+ * The bytes that were sent.
+ */
+done: number,
+/**
+ * The bytes of all its files.
+ */
+total: number, };
