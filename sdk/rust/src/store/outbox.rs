@@ -264,7 +264,7 @@ pub(crate) fn write(
 ) -> Result<(), StoreError> {
     for gone in old.iter().filter(|o| new.iter().all(|n| n.id != o.id)) {
         db.execute(
-            "DELETE FROM outbox WHERE group_id = ?1 AND id = ?2",
+            "DELETE FROM outbox WHERE group_id = ?1 AND id = ?2 AND failure IS NULL",
             params![group.key(), signed(gone.id)?],
         )?;
     }
@@ -286,6 +286,16 @@ fn put(
         params![group.key(), signed(item.id)?, *bytes, item.expiry(), failure.transpose().map_err(damaged)?],
     )?;
     super::uploads::link(db, group, item)
+}
+
+/// Keeps [`write`] from deleting the row of a message that is about to [`fail`], which would delete its queued files too.
+pub(crate) fn keep_failing(
+    db: &Connection,
+    group: &AnyGroupId,
+    item: &OutboxItem,
+    why: &Unsent,
+) -> Result<(), StoreError> {
+    if item.files().is_empty() { Ok(()) } else { put(db, group, item, Some(why)) }
 }
 
 /// Takes a message out of the outbox, and keeps it for the timeline until the user retries or discards it.

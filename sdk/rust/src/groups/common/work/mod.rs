@@ -84,6 +84,9 @@ impl<'a> Work<'a> {
         }
         self.tell_name();
         self.queue_resend(db)?;
+        for (item, why) in &self.failed {
+            crate::store::outbox::keep_failing(db, &(&self.group).into(), item, why)?;
+        }
         let (mut saved, state) = match self {
             Work::Single(work) => {
                 work.save(db).map(|(saved, open)| (saved, open.map(Box::new).map(OpenKind::Single)))
