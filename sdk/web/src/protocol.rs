@@ -330,6 +330,7 @@ pub(crate) enum Output {
 
 #[derive(Serialize)]
 #[serde(untagged)]
+#[allow(clippy::large_enum_variant, reason = "it is serialized at once, and never stored")]
 pub(crate) enum Reply {
     Done,
     Number(u64),
