@@ -238,10 +238,11 @@ impl Files {
                 let record = Record { stored_ms: store.clock.now_ms(), ..Record::from_wire(file)? };
                 let source = if is_from_site { Source::Site } else { Source::Gateway };
                 // Other gateways have searched already.
-                answer.received = match is_from_site && data.is_empty() && self.exists(&record.hash).await? {
-                    true => record.size,
-                    false => self.parts.write(store, &record, source, offset, data).await?,
-                };
+                answer.received =
+                    match is_from_site && data.is_empty() && self.exists(&record.hash, false).await? {
+                        true => record.size,
+                        false => self.parts.write(store, &record, source, offset, data).await?,
+                    };
             }
             Request::Announce(Announce { hashes }) => {
                 let keys =

@@ -23,7 +23,7 @@ use super::{
     blocking,
     folder::unless_missing,
     ledger::Reservation,
-    record::{HEADER_BYTES, Record, key},
+    record::{EXPECTED, HEADER_BYTES, Record, key},
     refusal::Refusal,
     store::{State, Store},
 };
@@ -75,6 +75,9 @@ impl Parts {
         if store.is_over(record) {
             *room = None;
             store.local.delete(&name).await?;
+            if source == Source::Site {
+                store.backend.delete(&key(EXPECTED, &record.hash)).await?;
+            }
             return Err(Refusal::deleted());
         }
         if room.is_none() {

@@ -70,10 +70,12 @@ pub(super) struct Store {
     pub(super) counted: CancellationToken,
     /// Files that a site has yet to send. They do not expire.
     pub(super) unsent: Mutex<HashSet<Hash>>,
+    /// All other files of a site are copies. It can drop them, and only their region says whether they are deleted.
+    pub(super) is_site: bool,
     pub(super) restrictions: Arc<Restrictions>,
     pub(super) clock: SharedClock,
-    /// By the first byte of a hash, held while a file is added.
-    adding: Vec<tokio::sync::Mutex<()>>,
+    /// By the first byte of a hash, held while a file is added or deleted.
+    pub(super) adding: Vec<tokio::sync::Mutex<()>>,
     _temporary: Option<TempDir>,
 }
 
@@ -116,6 +118,7 @@ impl Store {
             ledger: Ledger::new(limit, config.person_bytes.unwrap_or(PERSON_BYTES.min(limit / 4))),
             counted: CancellationToken::new(),
             unsent: Mutex::default(),
+            is_site: delivery.cluster.uplink().is_some() && delivery.demls.is_some(),
             restrictions: Arc::clone(&delivery.restrictions),
             clock: Arc::clone(&delivery.clock),
             adding: (0..256).map(|_| Default::default()).collect(),
@@ -147,7 +150,8 @@ impl Store {
 
     pub(super) async fn state(&self, hash: &Hash) -> io::Result<State> {
         if let Some(record) = self.record(hash).await? {
-            return Ok(if self.is_over(&record) { State::Deleted } else { State::Stored(record) });
+            let over = if self.is_site { State::Unknown } else { State::Deleted };
+            return Ok(if self.is_over(&record) { over } else { State::Stored(record) });
         }
         let (deleted, expected) = (key(DELETED, hash), key(EXPECTED, hash));
         Ok(match tokio::try_join!(self.backend.has(&deleted), self.backend.has(&expected))? {
@@ -173,6 +177,16 @@ impl Store {
 
     /// Makes room for a file, within the quota of `person` if there is one.
     pub(super) async fn reserve(&self, record: &Record, person: Account) -> Result<Reservation, Refusal> {
+        match self.reserve_free(record, person).await {
+            Err(refusal) if self.is_site && refusal.0.reason == "STORE_FULL" => {
+                self.evict(record.cost()).await?;
+                self.reserve_free(record, person).await
+            }
+            reserved => reserved,
+        }
+    }
+
+    async fn reserve_free(&self, record: &Record, person: Account) -> Result<Reservation, Refusal> {
         if self.ledger.store_limit < u64::MAX {
             let counted = timeout(FIRST_COUNT_WAIT, self.counted.cancelled()).await;
             counted.map_err(|_| Refusal::unavailable("its files have not been counted yet"))?;
@@ -215,6 +229,11 @@ impl Store {
         spooled: TempPath,
         mut room: Reservation,
     ) -> Result<(), Refusal> {
+        if self.is_site
+            && let Some(old) = self.record(&record.hash).await?.filter(|old| self.is_over(old))
+        {
+            self.delete(&old).await?;
+        }
         let _adding = self.adding[usize::from(record.hash[0])].lock().await;
         if self.is_over(record) {
             return Err(Refusal::deleted());

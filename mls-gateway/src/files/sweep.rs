@@ -1,7 +1,7 @@
 //! Deletes the files that have expired, and those of erased people.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     io::{self, ErrorKind},
     time::Duration,
 };
@@ -21,6 +21,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const REMEMBERED_MIN: Duration = Duration::from_secs(24 * 3600);
 /// After more erasures at once, as at a start, one listing of the store is cheaper than one for each person.
 const LISTINGS_MAX: usize = 64;
+/// The oldest copies that an eviction considers. Even the smallest make room for the largest file.
+const EVICTED_MAX: usize = 4096;
 
 impl Store {
     pub(super) async fn keep_sweeping(&self) {
@@ -89,7 +91,30 @@ impl Store {
         Ok(kept)
     }
 
-    async fn delete(&self, record: &Record) -> io::Result<()> {
+    /// Drops a site's oldest copies to free `bytes`, and some more so that the next files need no listing.
+    pub(super) async fn evict(&self, bytes: u64) -> io::Result<()> {
+        let (mut listing, mut oldest) = (self.backend.list(OWNERS), BTreeMap::new());
+        while let Some(listed) = listing.try_next().await? {
+            let copy =
+                Record::from_owner_key(&listed.key).filter(|file| !self.unsent.lock().contains(&file.hash));
+            oldest.extend(copy.map(|copy| ((listed.modified_ms, copy.hash), copy)));
+            if oldest.len() > EVICTED_MAX {
+                oldest.pop_last();
+            }
+        }
+        let (wanted, mut freed) = (bytes + oldest.values().map(Record::cost).sum::<u64>() / 32, 0);
+        while freed < wanted
+            && bytes <= self.ledger.store_limit
+            && let Some((_, copy)) = oldest.pop_first()
+        {
+            self.delete(&copy).await?;
+            freed += copy.cost();
+        }
+        Ok(())
+    }
+
+    pub(super) async fn delete(&self, record: &Record) -> io::Result<()> {
+        let _adding = self.adding[usize::from(record.hash[0])].lock().await;
         // An upload that has failed leaves its record, and the file may then belong to another upload.
         let is_its_file = match self.record(&record.hash).await {
             Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => true,
@@ -97,7 +122,8 @@ impl Store {
         };
         if is_its_file {
             // A full disk may have no room for the mark until the file is gone.
-            let marked = self.backend.mark(&key(DELETED, &record.hash)).await;
+            let marked =
+                if self.is_site { Ok(()) } else { self.backend.mark(&key(DELETED, &record.hash)).await };
             self.backend.delete(&key(FILES, &record.hash)).await?;
             self.ledger.release(record.cost());
             if marked.is_err() {

@@ -23,12 +23,14 @@ impl Files {
         }
     }
 
-    /// Whether any store has a file. Fails if it was deleted, because a second upload would then keep it alive.
-    pub(super) async fn exists(&self, hash: &Hash) -> Result<bool, Refusal> {
+    /// Whether any store has a file. Fails if it was deleted, because a second upload would then keep it alive. `or_announced` also
+    /// counts one that a site is about to send.
+    pub(super) async fn exists(&self, hash: &Hash, or_announced: bool) -> Result<bool, Refusal> {
         let (own, other) = tokio::join!(self.own_state(hash), timeout(SEARCH_WAIT, self.search_nearby(hash)));
         match (own?, other) {
             (State::Deleted, _) | (_, Ok(Ok(State::Deleted))) => Err(Refusal::deleted()),
             (State::Stored(_), _) | (_, Ok(Ok(State::Stored(_)))) => Ok(true),
+            (State::Pending, _) | (_, Ok(Ok(State::Pending))) => Ok(or_announced),
             _ => Ok(false),
         }
     }
@@ -40,7 +42,7 @@ impl Files {
         region: String,
         body: &mut Upload,
     ) -> Result<bool, Refusal> {
-        if self.exists(&record.hash).await? {
+        if self.exists(&record.hash, self.site.is_none()).await? {
             return body.verify_into(&record.hash, io::sink()).await.map(|_| false);
         }
         let is_here = self.site.is_some() || region == self.delivery.cluster.region;

@@ -127,7 +127,7 @@ async function notification(device: Device, other: Device | undefined, writer: R
   await device.untilQuiet()
   await device.stop()
   if (other) await renewKeys(other, large)
-  for (const backlog of [1, 1000]) {
+  for (const backlog of [1, 100]) {
     for (let count = 0; count < backlog; count++) await writer.ask("post")
     const { push } = JSON.parse(await pushes.ask(""))
     await device.start()

@@ -37,15 +37,19 @@ export async function connect(options: ConnectOptions): Promise<Client> {
   const pem = ({ ca, cert, key }: ConnectOptions) =>
     Object.fromEntries(Object.entries({ ca, cert, key }).map(([name, value]) => [name, value && Buffer.from(value)]))
   const sessionManager = new Http2SessionManager(gateway, { pingIntervalMs: PING_MS }, gateway.startsWith("https:") ? pem(options) : {})
+  // Files have their own connection, or calls would wait behind them on a slow line.
+  const transfers = new Http2SessionManager(gateway, { idleConnectionTimeoutMs: 1000 }, gateway.startsWith("https:") ? pem(options) : {})
   const transport = createGrpcTransport({ baseUrl: gateway, interceptors: [identify(id, token)], sessionManager })
   gatewayStores.set(
     transport,
-    atGateway(gateway, () => credentials(id, token), sendOver(sessionManager)),
+    atGateway(gateway, () => credentials(id, token), sendOver(transfers)),
   )
   // Every stream and pause of every group listens to it, which Node.js would take for a leak.
   const closed = new AbortController()
   setMaxListeners(Number.POSITIVE_INFINITY, closed.signal)
-  const disconnect = () => sessionManager.abort()
+  const disconnect = () => {
+    for (const manager of [sessionManager, transfers]) manager.abort()
+  }
   if (typeof state !== "string") return Client.openOn({ disconnect }, state, transport, options, closed)
   // The working directory may change.
   const path = resolve(state)

@@ -163,7 +163,9 @@ impl Site {
                     want.not_before = Instant::now() + retry_pause(want.failures) + jitter;
                     want.failures
                 });
-                if refusal.is_unavailable() && failures < Some(FAILURES_MAX) {
+                // It may be on its way from another site.
+                let is_pending = refusal.0.reason == "PENDING";
+                if (refusal.is_unavailable() || is_pending) && failures < Some(FAILURES_MAX) {
                     continue;
                 }
                 self.wanted.refusals.lock().put(hash, (refusal, Instant::now()));
@@ -187,7 +189,11 @@ impl Site {
             _ => {}
         }
         let began = Instant::now();
-        let (peer, record) = files.search_cluster(hash).await?.stored()?;
+        let (peer, mut record) = files.search_cluster(hash).await?.stored()?;
+        // The region keeps files for longer than this site.
+        if self.store.age(record.stored_ms) >= self.store.lifetime {
+            record.stored_ms = self.store.clock.now_ms();
+        }
         pace.measure(0, began.elapsed());
         let (mut offset, mut data) = (0, Bytes::new());
         loop {

@@ -249,6 +249,21 @@ impl Site {
         }
     }
 
+    /// An empty part of an erased person's file makes the region drop the announcement, and what has arrived.
+    async fn withdraw(&self, files: &Files, file: &Queued) -> Result<(), Refusal> {
+        let Some(incarnation) = self.store.restrictions.incarnation(&file.owner).checked_sub(1) else {
+            return Ok(());
+        };
+        let record = Record {
+            hash: file.hash,
+            size: file.size,
+            owner: file.owner,
+            incarnation,
+            stored_ms: file.at_ms,
+        };
+        files.write_to(&destination(files, file), &record, 0, Default::default()).await.map(drop)
+    }
+
     async fn send(
         &self,
         files: &Files,
@@ -260,14 +275,25 @@ impl Site {
         loop {
             pace.turn(self).await;
             let State::Stored(record) = self.store.state(&file.hash).await.map_err(unreadable)? else {
-                return Ok(());
+                return self.withdraw(files, file).await;
             };
             // The first request is empty, and asks what an earlier attempt has left.
             let (peer, offset, length) = resume
                 .map_or((destination(files, file), 0, 0), |(peer, offset)| (peer, offset, pace.part_bytes));
             let data = self.store.read_part(&record, offset, length).await.map_err(unreadable)?;
             let (bytes, began) = (data.len(), Instant::now());
-            let (peer, received) = files.write_to(&peer, &record, offset, data).await?;
+            let written = files.write_to(&peer, &record, offset, data).await;
+            let is_repetition = match &written {
+                Ok((_, received)) => {
+                    bytes == 0 && *received >= record.size && has_earlier_owner(files, &record).await?
+                }
+                Err(refusal) => refusal.is_deleted(),
+            };
+            if is_repetition {
+                // Or it would outlive its owner's erasure here. Readers get the region's answer.
+                self.store.delete(&record).await.map_err(unreadable)?;
+            }
+            let (peer, received) = written?;
             if received >= record.size {
                 return Ok(());
             }
@@ -282,6 +308,13 @@ impl Site {
             resume = Some((peer, received));
         }
     }
+}
+
+async fn has_earlier_owner(files: &Files, own: &Record) -> Result<bool, Refusal> {
+    let found = files.search_cluster(&own.hash).await?;
+    Ok(
+        matches!(found, State::Stored((_, other)) if other.owner != own.owner && other.stored_ms <= own.stored_ms),
+    )
 }
 
 /// A region that was retired during the outage has no store any more, and the site's own takes its files.

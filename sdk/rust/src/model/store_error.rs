@@ -89,6 +89,9 @@ impl KeyError {
 
 fn sqlite_cause(error: &rusqlite::Error) -> String {
     match error.sqlite_error_code() {
+        Some(ErrorCode::OutOfMemory) => {
+            "out of memory; after a push, the app has to read this backlog itself".into()
+        }
         Some(ErrorCode::AuthorizationForStatementDenied) => {
             "the client is paused, or may only read; resume it first".into()
         }

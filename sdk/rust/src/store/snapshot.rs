@@ -32,7 +32,7 @@ use crate::model::{KeyError, StoreError};
 /// Writes are kept in pieces of this size.
 const CHUNK_BYTES: u64 = 1024;
 /// The most that is kept for one file. An iOS extension has 24 MB in all.
-const WRITTEN_BYTES_MAX: u64 = 5 << 20;
+const WRITTEN_BYTES_MAX: u64 = 4 << 20;
 /// Writes that are further apart get different modification times.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
 
@@ -97,8 +97,9 @@ impl Store {
         let open = || {
             let mut db = vfs::connect(snapshot.clone())?;
             configure(&db, Duration::ZERO)?;
-            // The log starts over before it takes much memory.
+            // The log starts over before it takes much memory, and the cache would only repeat what was written.
             db.pragma_update(None, "wal_autocheckpoint", 128)?;
+            db.pragma_update(None, "cache_size", 128)?;
             schema::migrate(&mut db).map(|()| db)
         };
         let mut store =

@@ -1,6 +1,11 @@
-//! The gateway's attachment store, over the connection and with the credentials of all other calls.
+//! The gateway's attachment store, with the credentials of all other calls.
 
-use std::{convert::Infallible, time::Duration};
+use std::{
+    convert::Infallible,
+    fmt,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use concordat_proto::convert::REVOKED;
@@ -13,13 +18,42 @@ use http::{
 };
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody};
-use tonic::{Code, body::Body, codegen::Service};
+use service_kit::{channel::Channel, net::SharedNetwork};
+use tonic::{Code, body::Body, codegen::Service, transport::Endpoint};
 
 use super::{CallError, CallStream, line::Line};
 use crate::{limits::TRANSFER_TIMEOUT, runtime::timeout};
 
 const CHUNK_BYTES: usize = 64 * 1024;
 const ERROR_BYTES: usize = 1024;
+
+/// The connection of all files that are in transit. On the client's own, calls and pings would wait behind them on a slow line.
+pub(super) struct Transfers {
+    endpoint: Endpoint,
+    network: SharedNetwork,
+    open: Mutex<Weak<Channel>>,
+}
+
+impl Transfers {
+    pub(super) fn new(endpoint: Endpoint, network: SharedNetwork) -> Self {
+        Transfers { endpoint, network, open: Mutex::default() }
+    }
+
+    /// The connection closes with the last of these, so that it does not wake a radio.
+    fn channel(&self) -> Arc<Channel> {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let channel =
+            open.upgrade().unwrap_or_else(|| Arc::new(Channel::lazy(&self.endpoint, self.network.clone())));
+        *open = Arc::downgrade(&channel);
+        channel
+    }
+}
+
+impl fmt::Debug for Transfers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Transfers")
+    }
+}
 
 impl Line {
     pub(super) fn put_file(&self, hash: &str, group: Option<&GroupId>, ciphertext: Bytes) -> CallStream<u64> {
@@ -39,12 +73,17 @@ impl Line {
             self.clone().send(request, Body::new(StreamBody::new(chunks))).map_ok(|_| None).into_stream();
         let steps =
             stream::select(progress, stored).scan((), |(), step| std::future::ready(step.transpose()));
-        while_moving(steps.boxed())
+        // Buffers take half a megabyte at once, and nothing seems to move while a slow line drains them.
+        while_moving(steps.boxed(), 3 * TRANSFER_TIMEOUT, self.transfers.channel())
     }
 
     pub(super) fn get_file(&self, hash: &str) -> CallStream<Bytes> {
         let response = self.clone().send(Request::get(format!("/attachments/{hash}")), Body::empty());
-        while_moving(response.map_ok(|body| body.into_data_stream().err_into()).try_flatten_stream().boxed())
+        while_moving(
+            response.map_ok(|body| body.into_data_stream().err_into()).try_flatten_stream().boxed(),
+            TRANSFER_TIMEOUT,
+            self.transfers.channel(),
+        )
     }
 
     async fn send(mut self, request: Builder, body: Body) -> Result<Body, CallError> {
@@ -52,16 +91,21 @@ impl Line {
             .body(body)
             .map_err(|error| CallError::of_store(Code::InvalidArgument, "MALFORMED", error.to_string()))?;
         request.headers_mut().extend(self.request(())?.into_parts().0.into_headers());
+        self.channel.inner = Channel::clone(&self.transfers.channel());
         accepted(self.channel.call(request).await?).await
     }
 }
 
-fn while_moving<T: Send + 'static>(steps: CallStream<T>) -> CallStream<T> {
-    let limited = stream::try_unfold(steps, |mut steps| async {
-        let step = timeout(TRANSFER_TIMEOUT, steps.try_next())
+fn while_moving<T: Send + 'static>(
+    steps: CallStream<T>,
+    limit: Duration,
+    held: Arc<Channel>,
+) -> CallStream<T> {
+    let limited = stream::try_unfold((steps, held), move |(mut steps, held)| async move {
+        let step = timeout(limit, steps.try_next())
             .await
             .map_err(|_| CallError::lost("the transfer makes no progress"))??;
-        Ok(step.map(|step| (step, steps)))
+        Ok(step.map(|step| (step, (steps, held))))
     });
     limited.boxed()
 }

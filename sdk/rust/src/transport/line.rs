@@ -25,7 +25,7 @@ use tonic::{
 };
 
 pub(crate) use super::channel::Channel;
-use super::{TokenSource, switch::Switch};
+use super::{TokenSource, files::Transfers, switch::Switch};
 use crate::{
     error::Error,
     limits::{CALL_TIMEOUT, CONNECT_TIMEOUT},
@@ -41,6 +41,7 @@ const DEVICE_KEY: &str = "concordat-device";
 #[derive(Debug, Clone)]
 pub(crate) struct Line {
     pub(crate) channel: Channel,
+    pub(super) transfers: Arc<Transfers>,
     proof: Proof,
     device: Arc<OnceLock<DeviceProof>>,
 }
@@ -80,13 +81,12 @@ impl Line {
         let endpoint = Endpoint::from_shared(plain).map_err(|e| invalid(e.to_string()))?;
         let switch = Arc::new(Switch::new(network));
         let network = if secure { security.over(switch.clone())? } else { switch.clone() };
-        let inner = service_kit::channel::Channel::lazy(
-            &endpoint.connect_timeout(CONNECT_TIMEOUT),
-            keepalive::for_client(network),
-        );
+        let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
+        let transfers = Arc::new(Transfers::new(endpoint.clone(), network.clone()));
+        let inner = service_kit::channel::Channel::lazy(&endpoint, keepalive::for_client(network));
         let channel = Channel { inner, switch, token: None, is_preview: false };
         let proof = if secure { Proof::Shown(security.clone()) } else { Proof::Claimed(client.to_bytes()) };
-        Ok(Line { channel, proof, device: Arc::default() })
+        Ok(Line { channel, transfers, proof, device: Arc::default() })
     }
 
     pub(crate) fn with_token(mut self, token: Option<TokenSource>) -> Result<Self, Error> {

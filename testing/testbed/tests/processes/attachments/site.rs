@@ -71,6 +71,31 @@ async fn a_file_crosses_once_in_either_direction_despite_a_flap_and_restarts() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn nobody_fills_a_site_with_copies_or_takes_over_a_file_by_uploading_it_again() {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
+    let (ashore, aboard) = (ship.ashore(), ship.aboard(0));
+    aboard.service().add_args(["--attachment-store-bytes=200000".to_owned()]);
+    ship.cluster.launch().await.unwrap();
+    let at = |gateway: &Gateway, person| Caller::new(&ship.cluster, gateway, person).unwrap();
+    let (ann, bob, eve) = (at(&ashore, "ann"), at(&aboard, "bob"), at(&aboard, "eve"));
+    let files = [(); 6].map(|()| File::random(50_000));
+    for file in &files {
+        ann.put(file).await.unwrap();
+        until_got(&eve, file, Ok(())).await;
+    }
+    assert_eq!(bob.put(&File::random(50_000)).await, Ok(201));
+
+    // The site has dropped its copies of the first two.
+    assert_eq!(eve.put(&files[0]).await, Ok(201));
+    shows(&aboard, "attachment_backlog_files", 0).await;
+    until_got(&bob, &files[0], Ok(())).await;
+    app(&ship.cluster, 0, "ann").await.delete_account().await.unwrap();
+    until_got(&bob, &files[0], refused("410 DELETED")).await;
+    assert_eq!(at(&aboard, "dan").put(&files[1]).await, Ok(201));
+    until_got(&eve, &files[1], refused("410 DELETED")).await;
+}
+
 /// The sample is a site's folder with one file from 1970, long expired if it had been sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_of_version_1_opens_and_its_unsent_file_has_not_expired() {
@@ -84,9 +109,10 @@ async fn a_store_of_version_1_opens_and_its_unsent_file_has_not_expired() {
     ship.cluster.launch().await.unwrap();
     let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "bob").unwrap();
     until_got(&at(&ship.ashore()), &File::of("a picture"), Ok(())).await;
-    until_got(&at(&ship.aboard(0)), &File::of("a picture"), refused("410 DELETED")).await;
+    shows(&ship.aboard(0), "attachment_backlog_files", 0).await;
     restart(&ship.aboard(0)).await;
     until("the sweep to find it", async || count(&ship.aboard(0), "files") == 0).await;
+    until_got(&at(&ship.aboard(0)), &File::of("a picture"), Ok(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
