@@ -98,15 +98,16 @@ impl Ledger {
         disk_room: u64,
     ) -> Result<Reservation, Refusal> {
         let mut counts = self.counts.lock();
+        // First, because a site drops copies for a file that only lacks room.
+        if person.is_some() && !counts.entry(person).or_default().fits(bytes, self.person_limit) {
+            return Err(Refusal::quota(self.person_limit));
+        }
         let total = counts.entry(None).or_default();
         if total.reserved + bytes > disk_room {
             return Err(Refusal::disk_full());
         }
         if !total.fits(bytes, self.store_limit) {
             return Err(Refusal::full("raise --attachment-store-bytes"));
-        }
-        if person.is_some() && !counts.entry(person).or_default().fits(bytes, self.person_limit) {
-            return Err(Refusal::quota(self.person_limit));
         }
         accounts(person).for_each(|account| counts.entry(account).or_default().reserved += bytes);
         Ok(Reservation { ledger: Arc::clone(self), person, bytes, is_stored: false })
@@ -144,6 +145,7 @@ mod tests {
             [refusal(ann, 3, 100), refusal(bob, 8, 100), refusal(bob, 7, 14), refusal(bob, 7, 15)],
             ["QUOTA", "STORE_FULL", "STORE_FULL", ""]
         );
+        assert_eq!(refusal(bob, 11, 100), "QUOTA");
         let listing = async move {
             first.is_stored = true;
             drop(first);

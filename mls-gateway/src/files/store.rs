@@ -215,6 +215,7 @@ impl Store {
             while let Some(listed) = listing.try_next().await? {
                 bytes += Record::from_owner_key(&listed.key)
                     .filter(|file| !self.is_over(file))
+                    .filter(|file| !self.is_site || self.unsent.lock().contains(&file.hash))
                     .map_or(0, |file| file.cost());
             }
             Ok(bytes)

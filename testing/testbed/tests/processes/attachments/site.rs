@@ -84,7 +84,7 @@ async fn nobody_fills_a_site_with_copies_or_takes_over_a_file_by_uploading_it_ag
         ann.put(file).await.unwrap();
         until_got(&eve, file, Ok(())).await;
     }
-    assert_eq!(bob.put(&File::random(50_000)).await, Ok(201));
+    assert_eq!(at(&aboard, "ann").put(&File::random(50_000)).await, Ok(201), "copies count for nobody");
 
     // The site has dropped its copies of the first two.
     assert_eq!(eve.put(&files[0]).await, Ok(201));
@@ -92,7 +92,7 @@ async fn nobody_fills_a_site_with_copies_or_takes_over_a_file_by_uploading_it_ag
     until_got(&bob, &files[0], Ok(())).await;
     app(&ship.cluster, 0, "ann").await.delete_account().await.unwrap();
     until_got(&bob, &files[0], refused("410 DELETED")).await;
-    assert_eq!(at(&aboard, "dan").put(&files[1]).await, Ok(201));
+    assert_eq!(bob.put(&files[1]).await, Ok(201));
     until_got(&eve, &files[1], refused("410 DELETED")).await;
 }
 
