@@ -14,6 +14,7 @@ pub enum Server {
     Ordering,
     /// Nodes, to gateways that measure their distance.
     Probe,
+    FileExchange,
     /// Nodes, to operators.
     Admin,
     /// Gateways, to gateways.
@@ -33,7 +34,7 @@ impl Server {
     pub fn role(self) -> RoleKind {
         match self {
             Self::Peers => RoleKind::Node,
-            Self::Ordering | Self::Probe | Self::Relay | Self::Mesh => RoleKind::Gateway,
+            Self::Ordering | Self::Probe | Self::FileExchange | Self::Relay | Self::Mesh => RoleKind::Gateway,
             Self::Admin => RoleKind::Operator,
             Self::Gateway | Self::People | Self::Dimls => RoleKind::Client,
         }
@@ -49,6 +50,7 @@ impl Server {
             Self::Peers => "concordat.raft.v1.Peers",
             Self::Ordering => "concordat.ordering.v1.Ordering",
             Self::Probe => "concordat.ordering.v1.Probe",
+            Self::FileExchange => "concordat.files.v1.FileExchange",
             Self::Admin => "concordat.ordering.v1.Admin",
             Self::Relay => "concordat.relay.v1.Relay",
             Self::Gateway => "concordat.gateway.v1.Gateway",
@@ -160,6 +162,9 @@ pub const ROWS: &[Row] = &[
     row(Server::Relay, "Forward"),
     row(Server::Relay, "CheckKeys"),
     row(Server::Relay, "ShareResidents"),
+    row(Server::Relay, "AskStore"),
+    row(Server::FileExchange, "Serve"),
+    row(Server::FileExchange, "Forward"),
     foreign(Server::Gateway, "CreateGroup", story::create_group),
     foreign(Server::Gateway, "BeginGroup", story::begin_group),
     foreign(Server::Gateway, "Submit", story::submit),

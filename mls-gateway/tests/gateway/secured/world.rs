@@ -164,7 +164,9 @@ impl World {
         let node = self.cluster.nodes()[0].addresses();
         match server {
             Server::Peers => vec![node.peers.to_string()],
-            Server::Ordering | Server::Probe | Server::Admin => vec![node.api.to_string()],
+            Server::Ordering | Server::Probe | Server::FileExchange | Server::Admin => {
+                vec![node.api.to_string()]
+            }
             Server::Relay => vec![self.relay.clone()],
             Server::Gateway | Server::People => vec![self.gateway.address().to_string()],
             Server::Dimls => vec![self.mesh.address().to_string(), self.gateway.address().to_string()],
