@@ -34,6 +34,10 @@ const READS: [&str; 11] = [
 #[derive(Clone)]
 pub struct TokenSource(Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>);
 
+// `Connect` has these traits. The library keeps no state of the callback that a panic could leave half changed.
+impl std::panic::UnwindSafe for TokenSource {}
+impl std::panic::RefUnwindSafe for TokenSource {}
+
 impl TokenSource {
     /// Wraps a callback.
     pub fn new<F, E>(token: impl Fn() -> F + Send + Sync + 'static) -> Self
