@@ -23,7 +23,7 @@ pub struct PushConfig {
 }
 
 impl Settings {
-    /// How devices are woken. Nothing if no push service is allowed.
+    /// The push configuration, or `None` if no service is enabled.
     pub(super) fn push(&self) -> Result<Option<PushConfig>, SettingsError> {
         let read = |key, hosts: &Option<Vec<String>>| -> Result<Vec<PushHost>, SettingsError> {
             let hosts = hosts.iter().flatten().map(|host| host.trim()).filter(|host| !host.is_empty());

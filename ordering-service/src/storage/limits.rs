@@ -140,7 +140,7 @@ pub const CLAIM_ID_BYTES: usize = 64;
 /// Places where one client can be woken. The one that was registered longest ago gives way.
 pub(crate) const WAKEUPS_PER_CLIENT: usize = 8;
 
-/// Groups for which it is remembered that one client was notified, or has to be.
+/// The maximum number of groups with a pending or sent notification, for one client.
 pub(crate) const WAKEUP_TOPICS: usize = 32;
 
 /// One such place's URL, in bytes.

@@ -108,7 +108,7 @@ impl Service<Request<Body>> for Channel {
                     answer => {
                         replay.settle();
                         let response = answer.map_err(|error| trouble.told(error))?;
-                        // Attachments use the same connection, with GET and PUT.
+                        // Attachments use a channel too, with GET and PUT.
                         return if head.method == Method::POST { of_grpc(response) } else { Ok(response) };
                     }
                 }
