@@ -40,6 +40,7 @@ impl Log {
         let header = Header::of(&self.0.id, sender.as_bytes(), body);
         let row = NewRow {
             is_quiet,
+            accepted_ms: Some(timeline::now_ms()),
             message_id: Some(MessageId([0; 32]).with_content(&self.1.get().to_be_bytes())),
             ..NewRow::at(header, self.1.get(), sender.as_bytes(), body)
         };
@@ -120,6 +121,26 @@ async fn the_edit_that_was_made_last_wins_wherever_the_log_has_it() {
     assert_eq!(log.page(Anchor::Newest, 9), "at 3");
     log.replace("bob", post, Some("from an older client"));
     assert_eq!(log.page(Anchor::Newest, 9), "from an older client");
+}
+
+#[tokio::test]
+async fn an_archive_undoes_the_replay_of_an_edit_without_a_version() {
+    let [old, new] = [ann(), ann()].map(|app| Log::new(&app, 1));
+    let post = old.post("first");
+    let edit = |text| Content { replaces: Some(post), ..old.content("bob", Part::text(Part::RENDER, text)) };
+    let (unversioned, mut last) = (edit("second"), edit("third"));
+    set_version(&mut last, 1);
+    old.add("bob", &unversioned);
+    // The new device joins here, so it takes the replay for a new edit.
+    new.1.set(old.1.get());
+    for log in [&old, &new] {
+        log.add("bob", &last);
+        log.add("bob", &unversioned);
+    }
+    let archive = old.0.app.export_history(&[7; 32], Some(std::slice::from_ref(&old.0))).unwrap();
+    new.0.app.import_history(&archive, &[7; 32]).unwrap();
+    assert_eq!([&old, &new].map(|log| log.page(Anchor::Newest, 9)), ["third"; 2]);
+    assert_eq!((new.found("second"), new.found("third")), (vec![], vec!["third".to_owned()]));
 }
 
 #[tokio::test]

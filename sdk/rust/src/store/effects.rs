@@ -135,6 +135,23 @@ fn supersede(db: &Connection, edits: &[Message]) -> Result<(), StoreError> {
     Ok(())
 }
 
+/// A device that has joined after an edit without a version takes a replay of it for the newest edit. Once an archive has moved that to its
+/// first position, the edit that it has wrongly replaced gets its body back.
+pub(super) fn restore_edit(rows: &Rows<'_>, edit: &Message, body: &[u8]) -> Result<(), StoreError> {
+    let Some(target) = edit.header.target_id() else { return Ok(()) };
+    let others = rows.about(&target, Kind::Edit)?;
+    let was_replaced_by = |other: &Message| {
+        other.header.version.is_none()
+            && other.is_by(&edit.sender)
+            && last_edit([other, edit]).is_some_and(|last| last.header.id == edit.header.id)
+    };
+    if others.iter().any(was_replaced_by) {
+        update(rows.db, edit, "body = ?3, erased = 0, search_id = NULL", body)?;
+        reconcile(rows, &target)?;
+    }
+    Ok(())
+}
+
 /// Erases a message with its edits, its reactions, and their edits.
 pub(super) fn erase_with_related(rows: &Rows<'_>, message: &Message, why: Erased) -> Result<(), StoreError> {
     // The placeholder of a deleted message expires, too.

@@ -264,6 +264,10 @@ fn merge_imported(rows: &Rows<'_>, known: &Message, imported: &Message) -> Resul
     if known.is_unread && !imported.is_unread {
         effects::update(rows.db, known, "is_unread = ?3", 0)?;
     }
+    if known.header.kind == Kind::Edit && (known.erased, imported.erased) == (Some(Erased::Superseded), None)
+    {
+        effects::restore_edit(rows, known, &imported.body)?;
+    }
     imported.end().map_or(Ok(()), |why| effects::erase_with_related(rows, known, why))
 }
 
