@@ -1,6 +1,7 @@
 //! The simulated machines themselves.
 
 use std::{
+    collections::HashSet,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -11,7 +12,7 @@ use std::{
 
 use simulation::machine::Host;
 
-use crate::support::simulate;
+use crate::support::{simulate, simulate_seeds};
 
 /// Starts a process as the world starts a node: on a new thread, which enters its host in its first turn. Returns whether it has run.
 fn start_on(host: Host) -> Arc<AtomicBool> {
@@ -37,4 +38,10 @@ fn a_node_that_is_killed_as_it_starts_does_not_live_on() {
         assert!(spared_has_run.load(Ordering::SeqCst), "a new thread got no turn");
         assert!(!killed_has_run.load(Ordering::SeqCst), "the process ran after it was killed");
     });
+}
+
+#[test]
+fn a_seed_repeats_the_order_of_hash_maps() {
+    let run = || simulate_seeds(1, 1, 1, async |_| println!("{:?}", HashSet::<u8>::from_iter(0..32)));
+    assert_eq!(run(), run());
 }

@@ -77,7 +77,8 @@ fn run_here(seed: u64, gateways: u64, data_shards: u32, test: impl AsyncFnOnce(&
     let mut processor = CpuSet::new();
     processor.set(sched_getcpu());
     let _ = sched_setaffinity(None, &processor);
-    service_kit::telemetry::init(false, "warn").unwrap();
+    // A thread draws the keys of its hash maps once, and this one must draw them from the seed.
+    thread::spawn(|| service_kit::telemetry::init(false, "warn").unwrap()).join().unwrap();
     // Also a panic in a gateway or the node fails the test.
     panic::set_hook(Box::new(|panicked| {
         println!("after {:.3} s {panicked}", machine::now().as_secs_f64());
