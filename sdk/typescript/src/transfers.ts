@@ -72,8 +72,10 @@ async function watched<T>(store: Endpoint, { onProgress, signal }: TransferOptio
   const abort = () => stop.abort()
   signal?.addEventListener("abort", abort)
   let idle = setTimeout(abort, IDLE_MS)
+  let hasBegun = false
   const progress = (done: number, total: number) => {
     if (stop.signal.aborted) return
+    hasBegun ||= done > 0 && done < total
     clearTimeout(idle)
     idle = setTimeout(abort, IDLE_MS)
     onProgress?.(done, total)
@@ -83,7 +85,7 @@ async function watched<T>(store: Endpoint, { onProgress, signal }: TransferOptio
   } catch (cause) {
     signal?.throwIfAborted()
     if (cause instanceof ConcordatError) throw cause
-    const message = "the attachment store cannot be reached, or redirects: check its address, the network and, in a browser, its CORS headers"
+    const message = hasBegun ? "the transfer was interrupted: check the network and the store, and try again" : "the attachment store cannot be reached, or redirects: check its address, the network and, in a browser, its CORS headers"
     throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, {}, true, 0, { cause })
   } finally {
     abort()

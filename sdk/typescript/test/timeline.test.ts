@@ -339,7 +339,10 @@ for (const kind of ["mls", "demls", "dimls"] as const) {
     const [state, bob] = [join(await newFolder(), "state"), await newPerson(t)]
     const first = await newPerson(t, 600, { state, ...(kind !== "dimls" && { device: "phone" }) })
     const { id: groupId } = await first.create({ kind, members: [bob.id] })
+    await first.group(groupId)?.sync()
     if (kind === "dimls") await bob.joinDimls()
+    // Bob can read only what is sent after he has joined.
+    await first.group(groupId)?.sync()
     await first.close()
     const again = { state, id: first.person, token: await gateway.token(first.person, 600), ...(first.device && { device: first.device }) }
     const offline = await newPerson(t, 600, { ...again, gateway: "https://127.0.0.1:1" })

@@ -83,6 +83,19 @@ impl Line {
         Ok(Self(Arc::new(links?)))
     }
 
+    /// So many nodes and gateways ashore, followed by so many gateways aboard.
+    pub fn cluster_options(&self, nodes: u64, ashore: usize, aboard: usize) -> ClusterOptions {
+        let gateways = [vec![ASHORE.to_owned(); ashore], vec![ABOARD.to_owned(); aboard]].concat();
+        let sites = (0..nodes).map(|_| ASHORE.to_owned()).collect();
+        ClusterOptions {
+            nodes,
+            gateways: gateways.len() as u64,
+            placement: Some(Placement { links: Arc::clone(&self.0), nodes: sites, gateways }),
+            remote_site: Some(ABOARD.to_owned()),
+            ..ClusterOptions::default()
+        }
+    }
+
     /// The address at which a process aboard reaches `target` (host:port) ashore.
     pub fn open(&self, target: &str) -> anyhow::Result<String> {
         Ok(self.0.open(ABOARD, ASHORE, target)?)
@@ -126,17 +139,8 @@ impl Ship {
     /// Lays everything out without starting a process.
     pub fn prepare(options: ShipOptions) -> anyhow::Result<Self> {
         let line = Line::new(options.is_narrow)?;
-        let mut gateways = vec![ASHORE.to_owned()];
-        gateways.resize(1 + options.gateways_aboard, ABOARD.to_owned());
-        let nodes = (0..options.nodes).map(|_| ASHORE.to_owned()).collect();
-        let cluster = Cluster::prepare(ClusterOptions {
-            nodes: options.nodes,
-            gateways: gateways.len() as u64,
-            dir: options.dir,
-            placement: Some(Placement { links: Arc::clone(&line.0), nodes, gateways }),
-            remote_site: Some(ABOARD.to_owned()),
-            ..ClusterOptions::default()
-        })?;
+        let placed = line.cluster_options(options.nodes, 1, options.gateways_aboard);
+        let cluster = Cluster::prepare(ClusterOptions { dir: options.dir, ..placed })?;
         for gateway in cluster.gateways()[1..].iter().filter(|_| options.has_lease) {
             gateway.service().add_args(["--away-days".to_owned(), AWAY_DAYS.to_string()]);
         }

@@ -8,7 +8,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use http::{
     Method, Request, Response, StatusCode,
     header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE},
@@ -30,6 +33,7 @@ use crate::{
     CallError,
     limits::TRANSFER_TIMEOUT,
     runtime::{block, timeout},
+    transport::CallStream,
 };
 
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -84,11 +88,15 @@ impl AttachmentStore {
         let mut steps = match &self.0 {
             Place::Own(store) => return store.upload(file, progress).await,
             Place::Gateway(app) => {
-                open(app)?.client().transport().put_file(&file.attachment.hash, None, file.ciphertext)
+                let app = open(app)?;
+                until_stopped(
+                    &app,
+                    app.client().transport().put_file(&file.attachment.hash, None, file.ciphertext),
+                )
             }
         };
         while let Some(sent) = steps.next().await {
-            progress(sent.map_err(of_gateway)?, total);
+            progress(sent?, total);
         }
         progress(total, total);
         Ok(at_gateway(file.attachment))
@@ -106,12 +114,12 @@ impl AttachmentStore {
         };
         let mut chunks = match app.queued_file(attachment)? {
             Some(queued) => stream::iter([Ok(queued.into())]).boxed(),
-            None => app.client().transport().get_file(&attachment.hash),
+            None => until_stopped(&app, app.client().transport().get_file(&attachment.hash)),
         };
         drop(app);
         let mut ciphertext = Vec::new();
         while let Some(chunk) = chunks.next().await {
-            ciphertext.extend_from_slice(&chunk.map_err(of_gateway)?);
+            ciphertext.extend_from_slice(&chunk?);
             if ciphertext.len() > MAX_CIPHERTEXT_BYTES {
                 return Err(too_large());
             }
@@ -121,11 +129,20 @@ impl AttachmentStore {
     }
 }
 
+fn closed() -> Error {
+    Error::new(ErrorReason::AttachmentUnavailable, "the client of this store is closed; connect again")
+}
+
 fn open(app: &Weak<Inner>) -> Result<App, Error> {
-    let closed = || {
-        Error::new(ErrorReason::AttachmentUnavailable, "the client of this store is closed; connect again")
-    };
     app.upgrade().map(App).ok_or_else(closed)
+}
+
+fn until_stopped<T: Send + 'static>(app: &App, steps: CallStream<T>) -> BoxStream<'static, Result<T, Error>> {
+    let steps = stream::try_unfold((steps, app.0.stopped.clone()), |(mut steps, stopped)| async move {
+        let step = stopped.run_until_cancelled(steps.next()).await.ok_or_else(closed)?;
+        Ok(step.transpose().map_err(of_gateway)?.map(|step| (step, (steps, stopped))))
+    });
+    steps.boxed()
 }
 
 fn of_gateway(error: CallError) -> Error {

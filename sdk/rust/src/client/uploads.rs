@@ -50,12 +50,12 @@ impl Current {
             None if !is_connected => None,
             Some("RATE_LIMITED" | "NO_QUORUM" | "UNAUTHENTICATED" | "DEVICE_REVOKED") => None,
             Some("QUOTA" | "STORE_FULL") => Some(Unsent::NoRoom(error.message.clone())),
-            cause
-                if matches!(cause, Some("NO_STORE" | "DELETED" | "TOO_LARGE"))
-                    || (count + 1 >= ATTEMPTS && since.elapsed() >= PATIENCE) =>
-            {
-                Some(Unsent::NotUploaded(error.message.clone()))
-            }
+            Some("NO_STORE" | "DELETED" | "TOO_LARGE") => Some(Unsent::NotUploaded(error.message.clone())),
+            _ if count + 1 >= ATTEMPTS && since.elapsed() >= PATIENCE => Some(Unsent::NotUploaded(format!(
+                "the upload of its file has failed {} times, so retry or discard it: {}",
+                count + 1,
+                error.message
+            ))),
             _ => {
                 self.failures = Some((since, count + 1));
                 None

@@ -66,6 +66,7 @@ async fn with_bob(creator: &App, bob: &App, kind: GroupKind) -> (Group, Group) {
     let group =
         creator.create(NewGroup { kind, members: vec!["bob".into()], ..NewGroup::default() }).await.unwrap();
     if kind == GroupKind::Dimls {
+        group.flush().await.unwrap();
         bob.join_dimls().await.unwrap();
     }
     let find = async || bob.groups().unwrap().into_iter().find(|theirs| theirs.id() == group.id());

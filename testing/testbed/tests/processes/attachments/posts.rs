@@ -1,7 +1,12 @@
 //! Posts whose files wait in the outbox, in every kind of group.
 
+use links::Quality;
 use mls_client::app::{ErrorReason, NewFile, Page, Picture};
-use testbed::Signal;
+use testbed::{
+    Signal,
+    ship::{Line, SATELLITE},
+};
+use tokio::sync::Notify;
 
 use super::*;
 
@@ -59,4 +64,34 @@ async fn posts_with_files_keep_their_order_and_one_that_is_refused_holds_up_noth
             .await
             .unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_post_shows_its_progress_on_a_slow_line_and_a_stopped_client_downloads_no_further() {
+    let line = Line::new(true).unwrap();
+    // The gateway's certificate does not name the line's address.
+    let cluster =
+        Cluster::prepare(ClusterOptions { secured: false, ..line.cluster_options(1, 1, 0) }).unwrap();
+    cluster.launch().await.unwrap();
+    let address = line.open(cluster.gateways()[0].address()).unwrap();
+    let ann = cluster.clients().app("ann", &address).await.unwrap();
+    let group = ann.create(NewGroup::default()).await.unwrap();
+    line.up(SATELLITE).unwrap();
+    let post = group.post_files("", vec![NewFile::new(vec![7; 8_000_000], "a", "image/png")]).await.unwrap();
+    let item = || group.item(&post).unwrap().unwrap();
+    until("some progress", async || {
+        item().upload.is_some_and(|upload| (1..upload.total).contains(&upload.done))
+    })
+    .await;
+    line.up(Quality::default()).unwrap();
+    group.flush().await.unwrap();
+
+    line.up(SATELLITE).unwrap();
+    let (store, file, begun) = (ann.attachment_store(), item().attachments.remove(0), Notify::new());
+    let stop = async {
+        begun.notified().await;
+        ann.stop().await;
+    };
+    let (downloaded, ()) = tokio::join!(store.download(&file, |_, _| begun.notify_one()), stop);
+    assert!(downloaded.map(drop).unwrap_err().message.contains("closed"));
 }
