@@ -102,6 +102,19 @@ impl ClientScope {
         }
     }
 
+    /// Whether the caller has every rule that another gateway has, as the gateways of one operator do.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        let Some(own) = &self.0 else { return true };
+        let has = |clients: &str| own.iter().any(|rule| rule.clients == ANY || rule.clients == clients);
+        other.0.as_ref().map_or(has(ANY), |rules| rules.iter().all(|rule| has(&rule.clients)))
+    }
+
+    /// The scope of a gateway with this one rule.
+    #[cfg(test)]
+    pub(crate) fn with_rule(rule: &str) -> Self {
+        Self(Some([rule.parse().unwrap()].into()))
+    }
+
     /// Whether the caller may submit a command: it speaks for all of its clients, and the command is not reserved for nodes.
     pub(crate) fn check_command(&self, command: &Command) -> Result<(), Refused> {
         match Spec::of(command).principal {

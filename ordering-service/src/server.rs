@@ -252,7 +252,8 @@ impl Running {
             .max_decoding_message_size(limits::NAME_BYTES);
         let probe = InterceptedService::new(probe, gateways.clone());
         let gateways = of_own_cluster(node.clone(), gateways);
-        let files = InterceptedService::new(crate::api::files::service(node.stop.clone()), gateways.clone());
+        let files = crate::api::files::service(node.config.gateway_clients.clone(), node.stop.clone());
+        let files = InterceptedService::new(files, gateways.clone());
         let admin =
             AdminServer::new(AdminApi::new(node)).max_decoding_message_size(limits::API_REQUEST_BYTES);
         let Split { ordinary, thin, accepting } = thin_line::split(listeners.api);

@@ -18,8 +18,13 @@ pub(super) trait Backend: Send + Sync {
     /// Stores a local file atomically and durably. It may move the file.
     async fn put(&self, key: &str, spooled: &Path, bytes: u64) -> io::Result<()>;
 
+    /// Stores a few bytes durably. A crash can leave the object empty.
+    async fn write(&self, key: &str, content: Vec<u8>) -> io::Result<()>;
+
     /// Creates an empty object, durably.
-    async fn mark(&self, key: &str) -> io::Result<()>;
+    async fn mark(&self, key: &str) -> io::Result<()> {
+        self.write(key, Vec::new()).await
+    }
 
     async fn has(&self, key: &str) -> io::Result<bool>;
 

@@ -12,7 +12,7 @@ use http::{Method, Request, StatusCode, header::CONTENT_LENGTH};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use object_store::{
-    ClientOptions, GetOptions, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig,
+    ClientOptions, GetOptions, ObjectStore, ObjectStoreExt, RetryConfig,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key},
     client::{
         self, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
@@ -135,8 +135,8 @@ impl Backend for Bucket {
         timeout(PUT_TIMEOUT, putting).await?
     }
 
-    async fn mark(&self, key: &str) -> io::Result<()> {
-        Ok(self.s3.put(&key.into(), PutPayload::new()).await.map(drop)?)
+    async fn write(&self, key: &str, content: Vec<u8>) -> io::Result<()> {
+        Ok(self.s3.put(&key.into(), content.into()).await.map(drop)?)
     }
 
     async fn has(&self, key: &str) -> io::Result<bool> {

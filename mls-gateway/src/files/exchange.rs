@@ -8,8 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use concordat_proto::files::v1::{
-    Announce, FileState, Find, ForwardRequest, ForwardResponse, ReadPart, ServeRequest, StoreRequest,
-    StoreResponse, WritePart, store_request::Request,
+    Announce, Displace, FileState, Find, ForwardRequest, ForwardResponse, ReadPart, ServeRequest,
+    StoreRequest, StoreResponse, WritePart, store_request::Request,
 };
 use futures::{
     StreamExt,
@@ -28,9 +28,9 @@ use tonic::{Code, Status};
 
 use super::{
     Files, Hash, PART_BYTES_MAX,
-    parts::Source,
     record::{EXPECTED, Record, key, wire_hash},
     refusal::Refusal,
+    site::Site,
     store::{State, Store},
 };
 use crate::cluster::FilesClient;
@@ -99,7 +99,7 @@ impl Files {
         region: String,
         request: Request,
     ) -> Result<ForwardResponse, Refusal> {
-        let is_search = matches!(request, Request::Find(_));
+        let is_for_all = store.is_empty() && region.is_empty();
         let request = Some(StoreRequest { request: Some(request) });
         let forward = ForwardRequest { caller: self.id.clone(), store, region, request };
         let trying = async {
@@ -107,7 +107,7 @@ impl Files {
             for (_, mut node) in self.delivery.cluster.file_exchanges().into_iter().take(NODES_TRIED) {
                 match node.forward(forward.clone()).await.map(tonic::Response::into_inner) {
                     // A node that has just started may not know the store yet.
-                    Ok(answer) if answer.responses.is_empty() && !is_search => last = Ok(answer),
+                    Ok(answer) if answer.responses.is_empty() && !is_for_all => last = Ok(answer),
                     Ok(answer) => return Ok(answer),
                     Err(status) if status.code() == Code::Unimplemented => {
                         last = last.or(Err(Refusal::unavailable("the nodes have to be upgraded first")));
@@ -144,14 +144,24 @@ impl Files {
         answer.refusal.take().map_or(Ok(answer), |refusal| Err(Refusal(refusal)))
     }
 
-    fn find(&self, hash: &Hash) -> Request {
-        let searched = self.store.as_ref().map(|store| store.bucket_id.clone()).unwrap_or_default();
-        Request::Find(Find { hash: hash.to_vec().into(), searched })
+    /// Asks every other store but those of sites.
+    pub(super) async fn ask_all(&self, request: Request) -> Result<ForwardResponse, Refusal> {
+        self.forward(Bytes::new(), String::new(), request).await
     }
 
-    /// Asks every other store but those of sites. A file is unknown only if all have answered.
-    pub(super) async fn search_cluster(&self, hash: &Hash) -> Result<State<(Peer, Record)>, Refusal> {
-        let all = self.forward(Bytes::new(), String::new(), self.find(hash)).await?;
+    fn find(&self, hash: &Hash, before_ms: Option<u64>) -> Request {
+        let searched = self.store.as_ref().map(|store| store.bucket_id.clone()).unwrap_or_default();
+        let can_fetch = self.site.as_ref().is_some_and(Site::is_line_up);
+        Request::Find(Find { hash: hash.to_vec().into(), searched, before_ms, can_fetch })
+    }
+
+    /// A file is unknown only if all stores have answered.
+    pub(super) async fn search_cluster(
+        &self,
+        hash: &Hash,
+        before_ms: Option<u64>,
+    ) -> Result<State<(Peer, Record)>, Refusal> {
+        let all = self.ask_all(self.find(hash, before_ms)).await?;
         let is_incomplete = all.is_incomplete || all.responses.iter().any(|answer| answer.refusal.is_some());
         match best(hash, all.responses.into_iter().map(|answer| (Peer::Store(answer.store.clone()), answer)))?
         {
@@ -161,10 +171,14 @@ impl Files {
     }
 
     /// Asks the other stores that can be reached without a site's uplink.
-    pub(super) async fn search_nearby(&self, hash: &Hash) -> Result<State<(Peer, Record)>, Refusal> {
-        let Some(site) = &self.site else { return self.search_cluster(hash).await };
+    pub(super) async fn search_nearby(
+        &self,
+        hash: &Hash,
+        before_ms: Option<u64>,
+    ) -> Result<State<(Peer, Record)>, Refusal> {
+        let Some(site) = &self.site else { return self.search_cluster(hash, before_ms).await };
         let answers = site.relay().same_site().into_iter().map(Peer::Neighbour).map(|peer| async move {
-            self.ask(&peer, self.find(hash)).await.ok().map(|answer| (peer, answer))
+            self.ask(&peer, self.find(hash, before_ms)).await.ok().map(|answer| (peer, answer))
         });
         best(hash, join_all(answers).await.into_iter().flatten())
     }
@@ -187,17 +201,17 @@ impl Files {
         }
     }
 
-    /// Returns the store that has answered, and how many bytes it has.
     pub(super) async fn write_to(
         &self,
         peer: &Peer,
         record: &Record,
         offset: u64,
         data: Bytes,
-    ) -> Result<(Peer, u64), Refusal> {
-        let part =
-            WritePart { file: Some(record.to_wire()), offset, data, is_from_site: self.site.is_some() };
-        self.ask(peer, Request::Write(part)).await.map(|answer| (Peer::Store(answer.store), answer.received))
+    ) -> Result<StoreResponse, Refusal> {
+        let is_from_site = self.site.is_some();
+        let site_now_ms = is_from_site.then(|| self.delivery.clock.now_ms());
+        let part = WritePart { file: Some(record.to_wire()), offset, data, is_from_site, site_now_ms };
+        self.ask(peer, Request::Write(part)).await
     }
 
     /// Answers another gateway.
@@ -215,11 +229,11 @@ impl Files {
         let mut answer = StoreResponse::default();
         match request {
             Request::Find(Find { searched, .. }) if !searched.is_empty() && searched == store.bucket_id => {}
-            Request::Find(Find { hash, .. }) => {
+            Request::Find(Find { hash, before_ms, can_fetch, .. }) => {
                 let hash = wire_hash(&hash)?;
                 // Read first, so that a fetch that ends meanwhile shows in one of the two.
-                let is_fetching = self.site.as_ref().is_some_and(|site| site.is_fetching(&hash));
-                let (state, file) = match store.state(&hash).await? {
+                let is_fetching = self.site.as_ref().is_some_and(|site| site.is_fetching(&hash, can_fetch));
+                let (state, file) = match store.state_before(&hash, before_ms).await? {
                     State::Unknown if !is_fetching => (FileState::Unspecified, None),
                     State::Unknown | State::Pending => (FileState::Pending, None),
                     State::Deleted => (FileState::Deleted, None),
@@ -234,15 +248,12 @@ impl Files {
             _ if self.site.is_some() => {
                 return Err(Refusal::malformed("a site stores no files for other gateways"));
             }
-            Request::Write(WritePart { file, offset, data, is_from_site }) => {
-                let record = Record { stored_ms: store.clock.now_ms(), ..Record::from_wire(file)? };
-                let source = if is_from_site { Source::Site } else { Source::Gateway };
-                // Other gateways have searched already.
-                answer.received =
-                    match is_from_site && data.is_empty() && self.exists(&record.hash, false).await? {
-                        true => record.size,
-                        false => self.parts.write(store, &record, source, offset, data).await?,
-                    };
+            Request::Write(part) => return self.receive(store, part).await,
+            Request::Displace(Displace { hash, uploaded_ms }) => {
+                let stored = store.record(&wire_hash(&hash)?).await?;
+                if let Some(later) = stored.filter(|stored| stored.uploaded_ms > uploaded_ms) {
+                    store.remove(&later, false).await?;
+                }
             }
             Request::Announce(Announce { hashes }) => {
                 let keys =

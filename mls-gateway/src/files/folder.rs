@@ -93,8 +93,9 @@ impl Backend for Folder {
         .await
     }
 
-    async fn mark(&self, key: &str) -> io::Result<()> {
-        self.create(key, |path| File::create(path)?.sync_all()).await
+    async fn write(&self, key: &str, content: Vec<u8>) -> io::Result<()> {
+        self.create(key, move |path| fs::write(path, &content).and_then(|()| File::open(path)?.sync_all()))
+            .await
     }
 
     async fn has(&self, key: &str) -> io::Result<bool> {

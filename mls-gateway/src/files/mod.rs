@@ -1,7 +1,7 @@
 //! Attachments: encrypted files that clients upload and download by their SHA-256.
 //!
-//! Invariants: a file can be read only after all of it has matched its hash. Its first uploader owns it, and no later request changes its
-//! owner or its expiry. Only its region and sites write it to a disk. No message waits for a file.
+//! Invariants: a file can be read only after all of it has matched its hash. Its first uploader owns it, and no later upload changes its
+//! owner or its expiry (`ownership`). Only its region and sites write it to a disk. No message waits for a file.
 //!
 //! `http` authenticates, and `transfer` decides where a file goes or comes from. `store` keeps files in a `folder` or a `bucket`, `exchange`
 //! reaches the stores of other gateways, and `site` moves files over an uplink.
@@ -12,6 +12,7 @@ mod exchange;
 mod folder;
 mod http;
 mod ledger;
+mod ownership;
 mod parts;
 mod record;
 mod refusal;

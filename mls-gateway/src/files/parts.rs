@@ -67,9 +67,7 @@ impl Parts {
         if offset.saturating_add(data.len() as u64) > record.size {
             return Err(Refusal::malformed("a part ends after its file"));
         }
-        // With the owner in the name, nobody can spoil another person's upload.
-        let name =
-            format!("{}.{}.{}", key(source.place().0, &record.hash), hex::encode(record.owner), record.size);
+        let name = name_of(record, source);
         let unfinished = Arc::clone(self.0.lock().entry(name.clone()).or_default());
         let mut room = unfinished.lock().await;
         if store.is_over(record) {
@@ -81,7 +79,8 @@ impl Parts {
             return Err(Refusal::deleted());
         }
         if room.is_none() {
-            if let State::Stored(_) = store.state(&record.hash).await? {
+            if matches!(store.state(&record.hash).await?, State::Stored(stored) if !record.replaces(&stored))
+            {
                 return Ok(record.size);
             }
             *room = Some(store.reserve(record, (source != Source::Cluster).then_some(record.owner)).await?);
@@ -96,6 +95,19 @@ impl Parts {
         store.add(record, verified, reservation).await?;
         store.local.delete(&name).await?;
         Ok(record.size)
+    }
+
+    /// Deletes what has arrived of a file, and gives its room back.
+    pub(super) async fn discard(&self, store: &Store, record: &Record, source: Source) -> io::Result<()> {
+        self.delete(store, &name_of(record, source)).await
+    }
+
+    async fn delete(&self, store: &Store, name: &str) -> io::Result<()> {
+        let unfinished = Arc::clone(self.0.lock().entry(name.into()).or_default());
+        let mut room = unfinished.lock().await;
+        store.local.delete(name).await?;
+        *room = None;
+        Ok(())
     }
 
     /// Deletes the files whose senders have given up.
@@ -117,15 +129,17 @@ impl Parts {
                 let is_ours =
                     listed.key.split(['/', '.']).nth(1).and_then(super::record::parse_hash::<32>).is_some();
                 if is_ours && store.age(listed.modified_ms) > patience {
-                    let unfinished = Arc::clone(self.0.lock().entry(listed.key.clone()).or_default());
-                    let mut room = unfinished.lock().await;
-                    store.local.delete(&listed.key).await?;
-                    *room = None;
+                    self.delete(store, &listed.key).await?;
                 }
             }
         }
         Ok(())
     }
+}
+
+/// With the owner in the name, nobody can spoil another person's upload.
+fn name_of(record: &Record, source: Source) -> String {
+    format!("{}.{}.{}", key(source.place().0, &record.hash), hex::encode(record.owner), record.size)
 }
 
 fn append(path: &Path, offset: u64, data: &[u8]) -> io::Result<u64> {

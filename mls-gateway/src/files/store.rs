@@ -140,12 +140,34 @@ impl Store {
             || (self.age(record.stored_ms) >= self.lifetime && !self.unsent.lock().contains(&record.hash))
     }
 
+    async fn first_bytes(&self, key: &str, length: u64) -> io::Result<Option<Vec<u8>>> {
+        let Some(chunks) = unless_missing(self.backend.read(key, 0..length).await)? else { return Ok(None) };
+        Ok(Some(chunks.try_collect::<Vec<_>>().await?.concat()))
+    }
+
     pub(super) async fn record(&self, hash: &Hash) -> io::Result<Option<Record>> {
-        let Some(chunks) = unless_missing(self.backend.read(&key(FILES, hash), 0..HEADER_BYTES).await)?
-        else {
-            return Ok(None);
-        };
-        Record::from_header(*hash, &chunks.try_collect::<Vec<_>>().await?.concat()).map(Some)
+        let header = self.first_bytes(&key(FILES, hash), HEADER_BYTES).await?;
+        header.map(|header| Record::from_header(*hash, &header)).transpose()
+    }
+
+    /// When the file that is stored or deleted here was uploaded.
+    pub(super) async fn uploaded_ms(&self, hash: &Hash) -> io::Result<Option<u64>> {
+        if let Some(record) = self.record(hash).await? {
+            return Ok(Some(record.uploaded_ms));
+        }
+        match self.first_bytes(&key(DELETED, hash), 8).await {
+            // A mark without a time holds against every upload.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(Some(0)),
+            mark => Ok(mark?.map(|time| time.try_into().map_or(0, u64::from_be_bytes))),
+        }
+    }
+
+    /// With a time, a file that was not uploaded before it is unknown.
+    pub(super) async fn state_before(&self, hash: &Hash, before_ms: Option<u64>) -> io::Result<State> {
+        match before_ms {
+            Some(before) if self.uploaded_ms(hash).await?.is_none_or(|at| at >= before) => Ok(State::Unknown),
+            _ => self.state(hash).await,
+        }
     }
 
     pub(super) async fn state(&self, hash: &Hash) -> io::Result<State> {
@@ -223,7 +245,7 @@ impl Store {
         self.ledger.recount(Some(person), listing).await
     }
 
-    /// Stores a verified file, unless the store has it. The caller must not cancel this.
+    /// Stores a verified file, unless the store has it from an earlier upload. The caller must not cancel this.
     pub(super) async fn add(
         &self,
         record: &Record,
@@ -239,7 +261,8 @@ impl Store {
         if self.is_over(record) {
             return Err(Refusal::deleted());
         }
-        if self.record(&record.hash).await?.is_some() {
+        let later = self.record(&record.hash).await?;
+        if later.is_some_and(|stored| !record.replaces(&stored)) {
             return Ok(());
         }
         let (header, path) = (record.header(), spooled.to_path_buf());
@@ -256,6 +279,11 @@ impl Store {
         }
         room.is_stored = put.is_ok();
         drop(room);
-        Ok(put?)
+        put?;
+        if let Some(later) = later {
+            self.ledger.release(later.cost());
+            self.backend.delete(&later.owner_key()).await?;
+        }
+        Ok(())
     }
 }

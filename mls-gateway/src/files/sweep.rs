@@ -113,7 +113,12 @@ impl Store {
         Ok(())
     }
 
+    /// Only a file's region remembers that it was deleted.
     pub(super) async fn delete(&self, record: &Record) -> io::Result<()> {
+        self.remove(record, !self.is_site).await
+    }
+
+    pub(super) async fn remove(&self, record: &Record, is_remembered: bool) -> io::Result<()> {
         let _adding = self.adding[usize::from(record.hash[0])].lock().await;
         // An upload that has failed leaves its record, and the file may then belong to another upload.
         let is_its_file = match self.record(&record.hash).await {
@@ -121,13 +126,14 @@ impl Store {
             stored => stored? == Some(*record),
         };
         if is_its_file {
+            let name = key(DELETED, &record.hash);
+            let mark = || self.backend.write(&name, record.uploaded_ms.to_be_bytes().into());
             // A full disk may have no room for the mark until the file is gone.
-            let marked =
-                if self.is_site { Ok(()) } else { self.backend.mark(&key(DELETED, &record.hash)).await };
+            let marked = if is_remembered { mark().await } else { Ok(()) };
             self.backend.delete(&key(FILES, &record.hash)).await?;
             self.ledger.release(record.cost());
             if marked.is_err() {
-                self.backend.mark(&key(DELETED, &record.hash)).await?;
+                mark().await?;
             }
         }
         self.backend.delete(&record.owner_key()).await

@@ -1,40 +1,17 @@
 //! Where an upload goes, and where a download comes from.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use group_log::account::Digest;
-use tokio::time::timeout;
 
 use super::{
     Chunks, Files, Hash, PART_BYTES_MAX, exchange::Peer, record::Record, refusal::Refusal, spool::Upload,
     store::State,
 };
 
-/// How long an upload waits to learn whether another store has its file. A stalled region must not stop uploads elsewhere.
-const SEARCH_WAIT: Duration = Duration::from_secs(1);
-
 impl Files {
-    async fn own_state(&self, hash: &Hash) -> io::Result<State> {
-        match &self.store {
-            Some(store) => store.state(hash).await,
-            None => Ok(State::Unknown),
-        }
-    }
-
-    /// Whether any store has a file. Fails if it was deleted, because a second upload would then keep it alive. `or_announced` also
-    /// counts one that a site is about to send.
-    pub(super) async fn exists(&self, hash: &Hash, or_announced: bool) -> Result<bool, Refusal> {
-        let (own, other) = tokio::join!(self.own_state(hash), timeout(SEARCH_WAIT, self.search_nearby(hash)));
-        match (own?, other) {
-            (State::Deleted, _) | (_, Ok(Ok(State::Deleted))) => Err(Refusal::deleted()),
-            (State::Stored(_), _) | (_, Ok(Ok(State::Stored(_)))) => Ok(true),
-            (State::Pending, _) | (_, Ok(Ok(State::Pending))) => Ok(or_announced),
-            _ => Ok(false),
-        }
-    }
-
     /// Returns once the file is durable in `region`, or at this site. The result says whether it is new.
     pub(super) async fn upload(
         &self,
@@ -42,7 +19,15 @@ impl Files {
         region: String,
         body: &mut Upload,
     ) -> Result<bool, Refusal> {
-        if self.exists(&record.hash, self.site.is_none()).await? {
+        let exists = match self.known(&record.hash, None).await? {
+            State::Unknown => false,
+            // Within a site it means that somebody is fetching the file, which may not exist.
+            State::Pending => self.site.is_none(),
+            // A second upload would keep it alive.
+            State::Deleted => return Err(Refusal::deleted()),
+            State::Stored(_) => true,
+        };
+        if exists {
             return body.verify_into(&record.hash, io::sink()).await.map(|_| false);
         }
         let is_here = self.site.is_some() || region == self.delivery.cluster.region;
@@ -52,6 +37,7 @@ impl Files {
         let room = store.reserve(&record, Some(record.owner)).await?;
         let spooled = body.spool(&record.hash, store.spool()).await?;
         record.stored_ms = store.clock.now_ms();
+        record.uploaded_ms = record.stored_ms;
         let adding = store.add(&record, spooled, room);
         match &self.site {
             Some(site) => site.queue(&record, region, adding).await?,
@@ -70,9 +56,10 @@ impl Files {
             // The store may have some of it from an earlier attempt, even the beginning of this part.
             for _ in 0..2 {
                 if (offset..end).contains(&received) || record.size == 0 {
-                    (peer, received) = self
+                    let answer = self
                         .write_to(&peer, record, received, part.slice((received - offset) as usize..))
                         .await?;
+                    (peer, received) = (Peer::Store(answer.store), answer.received);
                 }
             }
             if received < end {
@@ -91,9 +78,14 @@ impl Files {
         hash: &Hash,
         reader: &Digest,
     ) -> Result<(u64, Chunks), Refusal> {
-        let mut own = self.own_state(hash).await;
+        let mut own = self.own_state(hash, None).await;
+        if matches!(own, Ok(State::Deleted))
+            && let Some((peer, record)) = self.original_of_deleted(hash).await?
+        {
+            return Ok((record.size, self.stream_from(peer, record)));
+        }
         if !matches!(own, Ok(State::Stored(_) | State::Deleted)) {
-            match (self.search_nearby(hash).await, &self.site) {
+            match (self.search_nearby(hash, None).await, &self.site) {
                 (Ok(State::Stored((peer, record))), _) => {
                     return Ok((record.size, self.stream_from(peer, record)));
                 }
@@ -102,7 +94,7 @@ impl Files {
                 (_, Some(site)) if own.is_ok() => {
                     site.want(hash, reader).await?;
                     own = self
-                        .own_state(hash)
+                        .own_state(hash, None)
                         .await
                         .map(|state| if state == State::Unknown { State::Pending } else { state });
                 }

@@ -8,6 +8,7 @@ use concordat_proto::{
     files::v1::{
         FileState, ForwardRequest, ForwardResponse, ServeRequest, ServeResponse, StoreRequest, StoreResponse,
         file_exchange_server::{FileExchange, FileExchangeServer},
+        store_request::Request as Asked,
     },
 };
 use futures::{
@@ -22,6 +23,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
+
+use crate::client_scope::{ClientScope, ScopeRule};
 
 /// A part of 512 KiB and its description.
 const MESSAGE_BYTES: usize = 513 * 1024;
@@ -39,9 +42,23 @@ type Question = (StoreRequest, oneshot::Sender<StoreResponse>);
 
 struct Store {
     region: String,
+    scope: ClientScope,
     questions: mpsc::Sender<Question>,
     /// When it was first found disconnected.
     missed_since: Option<Instant>,
+}
+
+impl Store {
+    /// What this store gets of a request. Only a gateway that speaks for its clients can take a file from them.
+    fn permitted(&self, caller: &ClientScope, mut request: StoreRequest) -> Option<StoreRequest> {
+        match &mut request.request {
+            _ if caller.includes(&self.scope) => {}
+            Some(Asked::Displace(_)) => return None,
+            Some(Asked::Write(part)) => part.site_now_ms = None,
+            _ => {}
+        }
+        Some(request)
+    }
 }
 
 #[derive(Default)]
@@ -55,31 +72,41 @@ impl Stores {
         });
     }
 
-    fn targets(&self, request: &ForwardRequest) -> Vec<mpsc::Sender<Question>> {
+    fn targets(
+        &self,
+        caller: &ClientScope,
+        request: &ForwardRequest,
+    ) -> Vec<(mpsc::Sender<Question>, StoreRequest)> {
         let stores = self.0.iter();
         let chosen = if !request.store.is_empty() {
             Vec::from_iter(self.0.get_key_value(&request.store))
         } else if request.region.is_empty() {
             stores.filter(|(id, _)| **id != request.caller).collect()
         } else {
-            // Rendezvous hashing, so that all nodes choose alike.
+            // Rendezvous hashing, so that all nodes choose alike. Another operator's store is the last resort.
             let rank = |(id, store): &(&Bytes, &Store)| {
-                (!store.questions.is_closed(), digest(&[&id[..], &request.caller].concat()))
+                (
+                    store.scope.includes(caller),
+                    !store.questions.is_closed(),
+                    digest(&[&id[..], &request.caller].concat()),
+                )
             };
             Vec::from_iter(stores.filter(|(_, store)| store.region == request.region).max_by_key(rank))
         };
-        chosen.into_iter().map(|(_, store)| store.questions.clone()).collect()
+        let asked = |store: &Store| store.permitted(caller, request.request.clone()?);
+        chosen.into_iter().filter_map(|(_, store)| Some((store.questions.clone(), asked(store)?))).collect()
     }
 }
 
 pub(crate) struct FilesApi {
     stores: Mutex<Stores>,
+    rules: Vec<ScopeRule>,
     stop: CancellationToken,
 }
 
 /// Serves until `stop`.
-pub(crate) fn service(stop: CancellationToken) -> FileExchangeServer<FilesApi> {
-    FileExchangeServer::new(FilesApi { stores: Mutex::default(), stop })
+pub(crate) fn service(rules: Vec<ScopeRule>, stop: CancellationToken) -> FileExchangeServer<FilesApi> {
+    FileExchangeServer::new(FilesApi { stores: Mutex::default(), rules, stop })
         .max_decoding_message_size(MESSAGE_BYTES)
 }
 
@@ -130,6 +157,7 @@ impl FileExchange for FilesApi {
         &self,
         request: Request<Streaming<ServeRequest>>,
     ) -> Result<Response<Self::ServeStream>, Status> {
+        let scope = ClientScope::of(&self.rules, request.extensions());
         let mut answers = request.into_inner();
         let first = timeout(SEARCH_TIMEOUT, answers.message()).await.unwrap_or(Ok(None))?;
         let ServeRequest { store, region, .. } =
@@ -143,7 +171,14 @@ impl FileExchange for FilesApi {
                 "a node serves at most {STORES_MAX} attachment stores"
             )));
         }
-        stores.0.insert(store.to_vec().into(), Store { region, questions: sender, missed_since: None });
+        if stores.0.get(&store).is_some_and(|known| !scope.includes(&known.scope)) {
+            return Err(Status::permission_denied(
+                "a store of another operator has this id (gateway_clients)",
+            ));
+        }
+        stores
+            .0
+            .insert(store.to_vec().into(), Store { region, scope, questions: sender, missed_since: None });
         let link = Link { questions, answers, unanswered: BTreeMap::new(), number: 0 };
         let requests =
             stream::unfold(link, |mut link| async { Some((Ok(link.next_request().await?), link)) });
@@ -151,19 +186,20 @@ impl FileExchange for FilesApi {
     }
 
     async fn forward(&self, request: Request<ForwardRequest>) -> Result<Response<ForwardResponse>, Status> {
+        let scope = ClientScope::of(&self.rules, request.extensions());
         let forward = request.into_inner();
-        let Some(request) = forward.request.as_ref().filter(|_| forward.caller.len() == 16) else {
+        if forward.request.is_none() || forward.caller.len() != 16 {
             return Err(Status::invalid_argument("expected a request, and a caller of 16 bytes"));
-        };
+        }
         let targets = {
             let mut stores = self.stores.lock();
             stores.forget_departed();
-            stores.targets(&forward)
+            stores.targets(&scope, &forward)
         };
         let is_search = forward.store.is_empty() && forward.region.is_empty();
         let limit = if is_search { SEARCH_TIMEOUT } else { TRANSFER_TIMEOUT };
         let mut answers: FuturesUnordered<_> =
-            targets.into_iter().map(|store| timeout(limit, ask(store, request.clone()))).collect();
+            targets.into_iter().map(|(store, request)| timeout(limit, ask(store, request))).collect();
         let mut all = ForwardResponse::default();
         while let Some(answer) = answers.next().await {
             match answer {
@@ -176,5 +212,41 @@ impl FileExchange for FilesApi {
             }
         }
         Ok(Response::new(all))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use concordat_proto::files::v1::WritePart;
+
+    use super::*;
+
+    #[test]
+    fn a_gateway_writes_to_its_own_operator_and_takes_no_file_from_another() {
+        let [(west, _open), (east, _also_open)] = [(); 2].map(|()| mpsc::channel(1));
+        let stores = [("west=*@west", &west), ("east=*@east", &east)].map(|(rule, questions)| {
+            let (scope, questions) = (ClientScope::with_rule(rule), questions.clone());
+            (rule.into(), Store { region: "main".into(), scope, questions, missed_since: None })
+        });
+        let stores = Stores(stores.into());
+        let passed = |rule, caller: u8, region: &str, asked| {
+            let request = Some(StoreRequest { request: Some(asked) });
+            let forward = ForwardRequest {
+                caller: vec![caller].into(),
+                region: region.into(),
+                request,
+                ..Default::default()
+            };
+            let targets = stores.targets(&ClientScope::with_rule(rule), &forward).into_iter();
+            Vec::from_iter(targets.map(|(store, asked)| (store.same_channel(&west), asked.request.unwrap())))
+        };
+        let write = |site_now_ms| Asked::Write(WritePart { site_now_ms, ..Default::default() });
+        for caller in 0..20 {
+            assert_eq!(passed("ship=*@west", caller, "main", write(Some(1))), [(true, write(Some(1)))]);
+        }
+        assert_eq!(passed("north=*@north", 0, "main", write(Some(1)))[0].1, write(None));
+        let displace = || Asked::Displace(Default::default());
+        assert_eq!(passed("ship=*@west", 0, "", displace()), [(true, displace())]);
+        assert_eq!(passed("all=*", 0, "", displace()).len(), 2);
     }
 }

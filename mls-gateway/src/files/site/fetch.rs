@@ -31,6 +31,8 @@ const READER_WAIT: Duration = Duration::from_secs(2);
 const REFUSAL_TTL: Duration = Duration::from_secs(10);
 /// A request is dropped after so many attempts without progress while the line was up. The reader can ask again.
 const FAILURES_MAX: u32 = 12;
+/// For this long a gateway without its uplink keeps a file from one that has its own. After an outage they do not reconnect at the same time.
+const CLAIM_GRACE: Duration = Duration::from_secs(20);
 
 struct Want {
     reader: Digest,
@@ -38,6 +40,8 @@ struct Want {
     failures: u32,
     /// The site's other gateways leave the file to this one.
     is_claimed: bool,
+    /// When another gateway could first have continued, and this one could not.
+    blocking_since: Option<Instant>,
     ended: CancellationToken,
 }
 
@@ -48,8 +52,17 @@ impl Want {
             not_before: Instant::now(),
             failures: 0,
             is_claimed: false,
+            blocking_since: None,
             ended: CancellationToken::new(),
         }
+    }
+
+    /// Answers another gateway. `is_blocking`: only that one has its uplink.
+    fn keeps_claim(&mut self, is_blocking: bool, now: Instant) -> bool {
+        if is_blocking && now - *self.blocking_since.get_or_insert(now) >= CLAIM_GRACE {
+            self.is_claimed = false;
+        }
+        self.is_claimed
     }
 }
 
@@ -138,8 +151,9 @@ impl Site {
         self.wanted.check_refusal(hash)
     }
 
-    pub(in crate::files) fn is_fetching(&self, hash: &Hash) -> bool {
-        self.wanted.update(hash, |want| want.is_claimed).unwrap_or(false)
+    pub(in crate::files) fn is_fetching(&self, hash: &Hash, can_caller_fetch: bool) -> bool {
+        let is_blocking = can_caller_fetch && !self.is_line_up();
+        self.wanted.update(hash, |want| want.keeps_claim(is_blocking, Instant::now())).unwrap_or(false)
     }
 
     pub(super) async fn keep_fetching(&self, files: &Files) {
@@ -163,7 +177,7 @@ impl Site {
                     want.not_before = Instant::now() + retry_pause(want.failures) + jitter;
                     want.failures
                 });
-                // It may be on its way from another site.
+                // It may be on its way from another site, or to another gateway of this one.
                 let is_pending = refusal.0.reason == "PENDING";
                 if (refusal.is_unavailable() || is_pending) && failures < Some(FAILURES_MAX) {
                     continue;
@@ -180,16 +194,18 @@ impl Site {
         pace.turn(self).await;
         // Claimed before the others are asked, so that of two gateways at least one sees the other's claim.
         let was_claimed = self.wanted.update(hash, |want| std::mem::replace(&mut want.is_claimed, true));
-        match files.search_nearby(hash).await? {
-            State::Stored(_) => return Ok(()),
+        match files.search_nearby(hash, None).await? {
+            State::Stored((_, record)) => {
+                return Ok(files.parts.discard(&self.store, &record, Source::Cluster).await?);
+            }
             State::Pending if was_claimed == Some(false) => {
                 self.wanted.update(hash, |want| want.is_claimed = false);
-                return Err(Refusal::unavailable("another gateway of this site is fetching the file"));
+                return Err(Refusal::pending());
             }
             _ => {}
         }
         let began = Instant::now();
-        let (peer, mut record) = files.search_cluster(hash).await?.stored()?;
+        let (peer, mut record) = files.search_cluster(hash, None).await?.stored()?;
         // The region keeps files for longer than this site.
         if self.store.age(record.stored_ms) >= self.store.lifetime {
             record.stored_ms = self.store.clock.now_ms();
@@ -202,10 +218,27 @@ impl Site {
                 return Ok(());
             }
             pace.turn(self).await;
+            if !self.is_fetching(hash, false) {
+                return Err(Refusal::pending());
+            }
             let began = Instant::now();
             data = files.read_from(&peer, &record, offset, pace.part_bytes).await?;
             pace.measure(data.len(), began.elapsed());
-            self.wanted.update(hash, |want| want.failures = 0);
+            self.wanted.update(hash, |want| (want.failures, want.blocking_since) = (0, None));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_outlasts_a_common_outage_but_not_one_of_this_gateway_alone() {
+        let (mut want, start) = (Want { is_claimed: true, ..Want::new([1; 16]) }, Instant::now());
+        let asked = [(0, false), (900, false), (901, true), (920, true), (921, true), (922, false)];
+        let kept = asked
+            .map(|(second, is_blocking)| want.keeps_claim(is_blocking, start + Duration::from_secs(second)));
+        assert_eq!(kept, [true, true, true, true, false, false]);
     }
 }

@@ -44,7 +44,7 @@ impl Site {
         &self.registry.paths().relay
     }
 
-    fn is_line_up(&self) -> bool {
+    pub(super) fn is_line_up(&self) -> bool {
         self.registry.paths().is_line_up()
     }
 

@@ -5,7 +5,7 @@ use std::{
     io,
 };
 
-use concordat_proto::files::v1::{Announce, store_request::Request};
+use concordat_proto::files::v1::{Announce, StoreResponse, store_request::Request};
 use group_log::account::Digest;
 use parking_lot::Mutex;
 use tokio::{
@@ -260,6 +260,7 @@ impl Site {
             owner: file.owner,
             incarnation,
             stored_ms: file.at_ms,
+            uploaded_ms: file.at_ms,
         };
         files.write_to(&destination(files, file), &record, 0, Default::default()).await.map(drop)
     }
@@ -284,16 +285,14 @@ impl Site {
             let (bytes, began) = (data.len(), Instant::now());
             let written = files.write_to(&peer, &record, offset, data).await;
             let is_repetition = match &written {
-                Ok((_, received)) => {
-                    bytes == 0 && *received >= record.size && has_earlier_owner(files, &record).await?
-                }
+                Ok(answer) => answer.file.as_ref().is_some_and(|file| file.owner != record.owner[..]),
                 Err(refusal) => refusal.is_deleted(),
             };
             if is_repetition {
                 // Or it would outlive its owner's erasure here. Readers get the region's answer.
                 self.store.delete(&record).await.map_err(unreadable)?;
             }
-            let (peer, received) = written?;
+            let StoreResponse { store, received, .. } = written?;
             if received >= record.size {
                 return Ok(());
             }
@@ -305,16 +304,9 @@ impl Site {
             }
             pace.measure(bytes, began.elapsed());
             self.outgoing.update(file, |progress| progress.sent = received);
-            resume = Some((peer, received));
+            resume = Some((Peer::Store(store), received));
         }
     }
-}
-
-async fn has_earlier_owner(files: &Files, own: &Record) -> Result<bool, Refusal> {
-    let found = files.search_cluster(&own.hash).await?;
-    Ok(
-        matches!(found, State::Stored((_, other)) if other.owner != own.owner && other.stored_ms <= own.stored_ms),
-    )
 }
 
 /// A region that was retired during the outage has no store any more, and the site's own takes its files.

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 
 use links::{Cut, Quality};
 use mls_client::app::{NewFile, Picture};
-use testbed::ship::{Ship, ShipOptions};
+use testbed::ship::{Line, Ship, ShipOptions};
 
 use super::*;
 use crate::released_reader;
@@ -94,6 +94,46 @@ async fn nobody_fills_a_site_with_copies_or_takes_over_a_file_by_uploading_it_ag
     until_got(&bob, &files[0], refused("410 DELETED")).await;
     assert_eq!(bob.put(&files[1]).await, Ok(201));
     until_got(&eve, &files[1], refused("410 DELETED")).await;
+}
+
+/// Eve and Mal read Ann's files aboard, and upload them over another connection while the site is cut off.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_stays_its_authors_if_a_member_brings_it_ashore_first() {
+    let line = Line::new(false).unwrap();
+    let cluster = Cluster::prepare(line.cluster_options(1, 2, 1)).unwrap();
+    let gateways = cluster.gateways();
+    gateways[2].service().add_args(["--away-days=1".to_owned()]);
+    cluster.launch().await.unwrap();
+    let at = |gateway: usize, person| Caller::new(&cluster, &gateways[gateway], person).unwrap();
+    let erase = async |person| app(&cluster, 0, person).await.delete_account().await.unwrap();
+    until_got(&at(2, "bob"), &File::random(16), refused("404 NOT_FOUND")).await;
+    line.cut(Cut::Reset).unwrap();
+
+    // The site sends to one of the two stores.
+    let taken = [(0, "eve"), (1, "eve"), (0, "mal"), (1, "mal")].map(|by| (by, File::random(5000)));
+    for ((gateway, member), file) in &taken {
+        assert_eq!((at(2, "ann").put(file).await, at(*gateway, member).put(file).await), (Ok(201), Ok(201)));
+    }
+    let stored = || count(&gateways[0], "files") + count(&gateways[1], "files");
+    erase("eve").await;
+    until("Eve's uploads to be deleted", async || stored() == 2).await;
+    line.up(LINE).unwrap();
+    until("one owner", async || {
+        stored() == 4 && count(&gateways[0], "owners") + count(&gateways[1], "owners") == 1
+    })
+    .await;
+
+    let everybody_gets = async |expected: Result<(), String>| {
+        for gateway in 0..3 {
+            for (_, file) in &taken {
+                until_got(&at(gateway, "bob"), file, expected.clone()).await;
+            }
+        }
+    };
+    erase("mal").await;
+    everybody_gets(Ok(())).await;
+    erase("ann").await;
+    everybody_gets(refused("410 DELETED")).await;
 }
 
 /// The sample is a site's folder with one file from 1970, long expired if it had been sent.

@@ -150,3 +150,20 @@ async fn files_leave_the_end_of_a_disk_to_messages() {
     fs::remove_file(disk.0.join("other")).unwrap();
     assert_eq!(ann.put(&file).await, Ok(201));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_parts_are_deleted_after_minutes_and_those_from_a_site_after_a_week() {
+    let cluster = prepare(&[]);
+    let store = cluster.gateways()[0].data_dir().join("attachments");
+    let ages = [("parts", 1), ("parts", 11), ("uplink-parts", 6 * 24 * 60), ("uplink-parts", 8 * 24 * 60)];
+    let parts = ages.map(|(folder, minutes)| {
+        fs::create_dir_all(store.join(folder)).unwrap();
+        let path = store.join(format!("{folder}/{}.{}.9", File::random(16).hash, "07".repeat(16)));
+        let written = std::time::SystemTime::now() - Duration::from_secs(60 * minutes);
+        fs::File::create(&path).unwrap().set_modified(written).unwrap();
+        path
+    });
+    cluster.launch().await.unwrap();
+    until("the oldest part to be deleted", async || !parts[3].exists()).await;
+    assert_eq!(parts.map(|part| part.exists()), [true, false, true, false]);
+}
