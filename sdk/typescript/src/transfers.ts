@@ -85,7 +85,9 @@ async function watched<T>(store: Endpoint, { onProgress, signal }: TransferOptio
   } catch (cause) {
     signal?.throwIfAborted()
     if (cause instanceof ConcordatError) throw cause
-    const message = hasBegun ? "the transfer was interrupted: check the network and the store, and try again" : "the attachment store cannot be reached, or redirects: check its address, the network and, in a browser, its CORS headers"
+    const message = hasBegun
+      ? "the transfer was interrupted: check the network and the store, and try again"
+      : "the attachment store cannot be reached, or redirects: check its address, the network and, in a browser, its CORS headers"
     throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, {}, true, 0, { cause })
   } finally {
     abort()
