@@ -1,4 +1,4 @@
-// The two requests of an attachment store on Node.js, over the connection of the gRPC calls, which has the client's CAs and certificate.
+// The two requests of an attachment store on Node.js, over a connection that has the client's CAs and certificate.
 import { constants, type IncomingHttpHeaders } from "node:http2"
 import type { Http2SessionManager } from "@connectrpc/connect-node"
 import { CHUNK_BYTES, type Send } from "./http.js"

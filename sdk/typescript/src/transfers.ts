@@ -21,6 +21,8 @@ export interface TransferOptions {
 export interface Endpoint {
   readonly url: string
   readonly send: Send
+  /** How long an upload may show no progress. */
+  readonly uploadIdleMs?: number
   headers(): Promise<Record<string, string>>
 }
 
@@ -33,21 +35,22 @@ export function gatewayStore(transport: Transport | undefined, more: Record<stri
   const message = "a client with a transport of its own does not know the gateway's store: pass an address to attachmentStore()"
   if (!store) throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, { cause: "NO_STORE" })
   const given = Object.entries(more).filter((entry): entry is [string, string] => Boolean(entry[1]))
-  return { ...store, headers: async () => ({ ...(await store.headers()), ...Object.fromEntries(given) }) }
+  // Buffers take half a megabyte at once, and nothing seems to move while a slow line drains them.
+  return { ...store, uploadIdleMs: 3 * IDLE_MS, headers: async () => ({ ...(await store.headers()), ...Object.fromEntries(given) }) }
 }
 
 export const tooLarge = () =>
   new ConcordatError("TOO_LARGE", `an attachment has at most ${MAX_ATTACHMENT_BYTES} bytes: send a smaller file, or a link`)
 
 export function put(store: Endpoint, url: string, ciphertext: Uint8Array, options: TransferOptions): Promise<void> {
-  return watched(store, options, async (transfer) => {
+  return watched(store, store.uploadIdleMs ?? IDLE_MS, options, async (transfer) => {
     await check(await store.send(url, ciphertext as Uint8Array<ArrayBuffer>, transfer))
     transfer.onProgress(ciphertext.length, ciphertext.length)
   })
 }
 
 export function get(store: Endpoint, url: string, size: number, options: TransferOptions): Promise<Uint8Array> {
-  return watched(store, options, async (transfer) => {
+  return watched(store, IDLE_MS, options, async (transfer) => {
     const [answer, chunks] = [await store.send(url, undefined, transfer), [] as Uint8Array[]]
     await check(answer)
     const length = Number(answer.header("content-length"))
@@ -65,19 +68,24 @@ export function get(store: Endpoint, url: string, size: number, options: Transfe
   })
 }
 
-async function watched<T>(store: Endpoint, { onProgress, signal }: TransferOptions, run: (transfer: Transfer) => Promise<T>): Promise<T> {
+async function watched<T>(
+  store: Endpoint,
+  idleMs: number,
+  { onProgress, signal }: TransferOptions,
+  run: (transfer: Transfer) => Promise<T>,
+): Promise<T> {
   const headers = await store.headers()
   signal?.throwIfAborted()
   const stop = new AbortController()
   const abort = () => stop.abort()
   signal?.addEventListener("abort", abort)
-  let idle = setTimeout(abort, IDLE_MS)
+  let idle = setTimeout(abort, idleMs)
   let hasBegun = false
   const progress = (done: number, total: number) => {
     if (stop.signal.aborted) return
     hasBegun ||= done > 0 && done < total
     clearTimeout(idle)
-    idle = setTimeout(abort, IDLE_MS)
+    idle = setTimeout(abort, idleMs)
     onProgress?.(done, total)
   }
   try {

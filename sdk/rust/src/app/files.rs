@@ -95,7 +95,7 @@ impl Group {
 }
 
 impl App {
-    /// The ciphertext of a file that this device has yet to upload. Fails if the attachment is invalid.
+    /// The ciphertext of a file whose post this device has yet to send. Fails if the attachment is invalid.
     #[doc(hidden)]
     pub fn queued_file(&self, attachment: &Attachment) -> Result<Option<Vec<u8>>, Error> {
         check(attachment)?;

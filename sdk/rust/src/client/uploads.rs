@@ -104,6 +104,15 @@ impl Client {
         self.inner.resources.identity.device_proof().map(|proof| proof.as_str().into())
     }
 
+    pub(super) fn is_uploading(&self, group: &AnyGroupId) -> bool {
+        lock(&self.inner.uploads.groups).get(group).is_some_and(|current| current.turn.try_lock().is_err())
+    }
+
+    /// An upload breaks a moment before the client finds that it is offline.
+    pub(super) fn forget_failed_uploads(&self) {
+        lock(&self.inner.uploads.groups).values_mut().for_each(|current| current.failures = None);
+    }
+
     fn current_upload<T>(&self, group: &AnyGroupId, work: impl FnOnce(&mut Current) -> T) -> T {
         work(lock(&self.inner.uploads.groups).entry(group.clone()).or_default())
     }
@@ -161,7 +170,7 @@ impl Client {
                 }
             }
         }
-        self.write_timeline(|db| uploads::finish(db, hash))?;
+        self.write_timeline(|db| uploads::finish(db, group, item, hash))?;
         self.announce(group.clone(), Scope::Timeline);
         Ok(())
     }

@@ -381,7 +381,7 @@ const VERSIONS: [&str; 15] = [
     ",
     "
     -- See store::uploads.
-    CREATE TABLE uploads (hash TEXT PRIMARY KEY, size INTEGER NOT NULL, is_done INTEGER NOT NULL DEFAULT 0) WITHOUT ROWID;
+    CREATE TABLE uploads (hash TEXT PRIMARY KEY, size INTEGER NOT NULL, done_ms INTEGER NOT NULL DEFAULT 0) WITHOUT ROWID;
     CREATE TABLE upload_chunks (
         hash TEXT NOT NULL REFERENCES uploads ON DELETE CASCADE,
         number INTEGER NOT NULL,

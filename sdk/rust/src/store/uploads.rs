@@ -3,11 +3,13 @@
 
 use rusqlite::{Connection, params};
 
-use super::{OutboxItem, uint::signed};
+use super::{OutboxItem, timeline::now_ms, uint::signed};
 use crate::model::{AnyGroupId, StoreError};
 
 /// SQLite holds a whole row in memory.
 const CHUNK_BYTES: usize = 256 * 1024;
+/// If none of a post's files was uploaded for this long, all are uploaded again, because the store may have deleted them.
+const STALE_MS: i64 = 24 * 3600 * 1000;
 
 pub(crate) struct Upload {
     pub(crate) hash: String,
@@ -26,9 +28,7 @@ pub(crate) fn add(db: &Connection, hash: &str, ciphertext: &[u8]) -> Result<(), 
 /// Deletes the files of posts that never entered the outbox, and returns the bytes that still wait.
 pub(crate) fn tidy(db: &Connection) -> Result<usize, StoreError> {
     db.execute("DELETE FROM uploads WHERE hash NOT IN (SELECT hash FROM upload_items)", [])?;
-    Ok(db.query_row("SELECT coalesce(sum(size), 0) FROM uploads WHERE NOT is_done", [], |row| {
-        row.get::<_, u32>(0)
-    })? as usize)
+    Ok(db.query_row("SELECT coalesce(sum(size), 0) FROM uploads", [], |row| row.get::<_, u32>(0))? as usize)
 }
 
 pub(super) fn link(db: &Connection, group: &AnyGroupId, item: &OutboxItem) -> Result<(), StoreError> {
@@ -47,10 +47,11 @@ pub(super) fn link(db: &Connection, group: &AnyGroupId, item: &OutboxItem) -> Re
 /// The files of an item that is in the outbox and has not failed.
 pub(crate) fn of_item(db: &Connection, group: &AnyGroupId, item: u64) -> Result<Vec<Upload>, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT hash, size, is_done FROM upload_items CROSS JOIN uploads USING (hash) CROSS JOIN outbox USING (group_id, id)
+        "SELECT hash, size, done_ms > 0 AND max(done_ms) OVER () > ?3
+         FROM upload_items CROSS JOIN uploads USING (hash) CROSS JOIN outbox USING (group_id, id)
          WHERE group_id = ?1 AND id = ?2 AND failure IS NULL",
     )?;
-    let rows = query.query_map(params![group.key(), signed(item)?], |row| {
+    let rows = query.query_map(params![group.key(), signed(item)?, now_ms() - STALE_MS], |row| {
         Ok(Upload { hash: row.get(0)?, size: row.get(1)?, is_done: row.get(2)? })
     })?;
     Ok(rows.collect::<Result<_, _>>()?)
@@ -61,7 +62,7 @@ pub(crate) fn next(db: &Connection, group: &AnyGroupId, item: u64) -> Result<Opt
     Ok(of_item(db, group, item)?.into_iter().find(|file| !file.is_done).map(|file| file.hash))
 }
 
-/// `None` unless the file waits for its upload.
+/// `None` unless a queued or failed message has the file.
 pub(crate) fn read(db: &Connection, hash: &str) -> Result<Option<Vec<u8>>, StoreError> {
     let mut query = db.prepare_cached("SELECT data FROM upload_chunks WHERE hash = ?1 ORDER BY number")?;
     let mut all = None;
@@ -71,8 +72,10 @@ pub(crate) fn read(db: &Connection, hash: &str) -> Result<Option<Vec<u8>>, Store
     Ok(all)
 }
 
-pub(crate) fn finish(db: &Connection, hash: &str) -> Result<(), StoreError> {
-    db.execute("DELETE FROM upload_chunks WHERE hash = ?1", [hash])?;
-    db.execute("UPDATE uploads SET is_done = 1 WHERE hash = ?1", [hash])?;
+pub(crate) fn finish(db: &Connection, group: &AnyGroupId, item: u64, hash: &str) -> Result<(), StoreError> {
+    for file in of_item(db, group, item)?.iter().filter(|file| !file.is_done) {
+        let done_ms = if file.hash == hash { now_ms() } else { 0 };
+        db.execute("UPDATE uploads SET done_ms = ?2 WHERE hash = ?1", params![file.hash, done_ms])?;
+    }
     Ok(())
 }

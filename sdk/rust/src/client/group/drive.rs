@@ -60,6 +60,8 @@ pub(super) struct Run {
     pub(super) gaps: u32,
     /// The item whose files are known to be uploaded.
     pub(super) uploaded: Option<u64>,
+    /// The run ends at a post with files, which another run is uploading.
+    pub(super) is_beside_upload: bool,
     /// The pending commit, and when it was first submitted.
     pub(super) submitted: Option<(StateId, Instant)>,
     /// Makes a claim whose answer was lost return the same KeyPackages.
@@ -118,6 +120,7 @@ impl GroupDriver<'_> {
             jitter_until: None,
             gaps: 0,
             uploaded: None,
+            is_beside_upload: false,
             submitted: None,
             claim_id: None,
         })
@@ -179,6 +182,7 @@ impl GroupDriver<'_> {
         let flow = match planned {
             Ok(Planned::Finished(flow)) => Ok(flow),
             Ok(Planned::Send(item)) => self.submit_item(&item, run).await,
+            Ok(Planned::Upload(_)) if run.is_beside_upload => Ok(Flow::Done),
             Ok(Planned::Upload(item)) => {
                 *guard = None;
                 Box::pin(self.upload_for(item, run)).await
@@ -315,6 +319,7 @@ impl GroupDriver<'_> {
             (Step::Send, work) => {
                 if let Some((item, _)) = work.first_item()
                     && run.uploaded != Some(item.id)
+                    && item.message.is_empty()
                     && !item.files().is_empty()
                 {
                     return Ok(Planned::Upload(item.id));

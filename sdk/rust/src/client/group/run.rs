@@ -10,7 +10,7 @@ use crate::{
     client::{counters::Tally, listen::ListenHandle},
     error::Error,
     event::EventKind,
-    intents::Goal,
+    intents::{Goal, RevokedMembers},
     limits::{LOST_BRANCH_WAIT, PROPOSAL_COMMIT_DELAY},
     runtime::{Instant, sleep, timeout_at},
 };
@@ -120,6 +120,30 @@ impl GroupDriver<'_> {
         self.report(EventKind::ModeChanged { mode });
     }
 
+    /// An upload can hold the loop for minutes. A member who leaves or is revoked meanwhile is removed by a second run.
+    async fn drive_everything(&self) -> Result<(), Error> {
+        let state = self.state();
+        let removing = async {
+            loop {
+                let changed = state.changed.notified();
+                if self.client.is_uploading(&self.group.into())
+                    && (self.revoked_members() == RevokedMembers::Present || self.record()?.proposals_pending)
+                {
+                    let mut run = self.new_run(Goal::Everything)?;
+                    run.is_beside_upload = true;
+                    // After a failure, the first run does it before it sends the post.
+                    _ = Box::pin(self.drive_from(run, None)).await;
+                }
+                changed.await;
+            }
+        };
+        tokio::select! {
+            biased;
+            driven = self.drive(Goal::Everything) => driven,
+            failed = removing => failed,
+        }
+    }
+
     /// Runs the group's loop whenever there may be something to do. Never returns.
     async fn keep_driving(&self) {
         let (mut backoff, mut decisions) = (self.backoff(), self.decisions());
@@ -128,7 +152,7 @@ impl GroupDriver<'_> {
             let changed = state.changed.notified();
             decisions.borrow_and_update();
             let is_at_rest = self.is_at_rest().unwrap_or(false);
-            match if is_at_rest { Ok(()) } else { Box::pin(self.drive(Goal::Everything)).await } {
+            match if is_at_rest { Ok(()) } else { Box::pin(self.drive_everything()).await } {
                 Ok(()) => {
                     backoff.reset();
                     changed.await;

@@ -90,6 +90,9 @@ impl Inbox<'_> {
         let mut known = lock(&self.state.connection);
         let new =
             if self.client.is_paused() { Connection::new(ConnectionState::Offline) } else { change(*known) };
+        if new.state == ConnectionState::Offline {
+            self.client.forget_failed_uploads();
+        }
         if std::mem::replace(&mut *known, new).state != new.state {
             self.publish(Update::of(None, UpdateEvent::Connection(new.state)));
         }

@@ -1,7 +1,7 @@
 //! Posts whose files wait in the outbox, in every kind of group.
 
-use links::Quality;
-use mls_client::app::{ErrorReason, NewFile, Page, Picture};
+use links::{Cut, Quality};
+use mls_client::app::{ConnectionState, ErrorReason, NewFile, Page, Picture};
 use testbed::{
     Signal,
     ship::{Line, SATELLITE},
@@ -67,7 +67,7 @@ async fn posts_with_files_keep_their_order_and_one_that_is_refused_holds_up_noth
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_post_shows_its_progress_on_a_slow_line_and_a_stopped_client_downloads_no_further() {
+async fn a_slow_transfer_shows_progress_delays_no_removal_survives_outages_and_ends_with_its_client() {
     let line = Line::new(true).unwrap();
     // The gateway's certificate does not name the line's address.
     let cluster =
@@ -75,7 +75,8 @@ async fn a_post_shows_its_progress_on_a_slow_line_and_a_stopped_client_downloads
     cluster.launch().await.unwrap();
     let address = line.open(cluster.gateways()[0].address()).unwrap();
     let ann = cluster.clients().app("ann", &address).await.unwrap();
-    let group = ann.create(NewGroup::default()).await.unwrap();
+    let bob = app(&cluster, 0, "bob").await;
+    let (group, theirs) = with_bob(&ann, &bob, GroupKind::Mls).await;
     line.up(SATELLITE).unwrap();
     let post = group.post_files("", vec![NewFile::new(vec![7; 8_000_000], "a", "image/png")]).await.unwrap();
     let item = || group.item(&post).unwrap().unwrap();
@@ -83,6 +84,16 @@ async fn a_post_shows_its_progress_on_a_slow_line_and_a_stopped_client_downloads
         item().upload.is_some_and(|upload| (1..upload.total).contains(&upload.done))
     })
     .await;
+    theirs.leave().await.unwrap();
+    until("Bob's removal", async || group.state().unwrap().members.len() == 1).await;
+    for _ in 0..3 {
+        line.cut(Cut::Reset).unwrap();
+        until("the outage", async || ann.connection() == ConnectionState::Offline).await;
+        line.up(SATELLITE).unwrap();
+        // Eight seconds, so that the outages outlast the client's patience with a store.
+        let start = line.traffic().unwrap();
+        until("another attempt", async || line.traffic().unwrap().since(start).outbound > 256_000).await;
+    }
     line.up(Quality::default()).unwrap();
     group.flush().await.unwrap();
 
