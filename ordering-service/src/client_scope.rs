@@ -102,10 +102,10 @@ impl ClientScope {
         }
     }
 
-    /// Whether the caller has every rule that another gateway has, as the gateways of one operator do.
+    /// Whether the caller speaks for all clients of another gateway.
     pub(crate) fn includes(&self, other: &Self) -> bool {
         let Some(own) = &self.0 else { return true };
-        let has = |clients: &str| own.iter().any(|rule| rule.clients == ANY || rule.clients == clients);
+        let has = |clients: &str| own.iter().any(|rule| is_like(clients.as_bytes(), &rule.clients));
         other.0.as_ref().map_or(has(ANY), |rules| rules.iter().all(|rule| has(&rule.clients)))
     }
 

@@ -8,8 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use concordat_proto::files::v1::{
-    Announce, Displace, FileState, Find, ForwardRequest, ForwardResponse, ReadPart, ServeRequest,
-    StoreRequest, StoreResponse, WritePart, store_request::Request,
+    Announce, FileState, Find, ForwardRequest, ForwardResponse, ReadPart, ServeRequest, StoreRequest,
+    StoreResponse, WritePart, store_request::Request,
 };
 use futures::{
     StreamExt,
@@ -144,24 +144,19 @@ impl Files {
         answer.refusal.take().map_or(Ok(answer), |refusal| Err(Refusal(refusal)))
     }
 
-    /// Asks every other store but those of sites.
-    pub(super) async fn ask_all(&self, request: Request) -> Result<ForwardResponse, Refusal> {
-        self.forward(Bytes::new(), String::new(), request).await
-    }
-
     fn find(&self, hash: &Hash, before_ms: Option<u64>) -> Request {
         let searched = self.store.as_ref().map(|store| store.bucket_id.clone()).unwrap_or_default();
         let can_fetch = self.site.as_ref().is_some_and(Site::is_line_up);
         Request::Find(Find { hash: hash.to_vec().into(), searched, before_ms, can_fetch })
     }
 
-    /// A file is unknown only if all stores have answered.
+    /// Asks every other store but those of sites. A file is unknown only if all have answered.
     pub(super) async fn search_cluster(
         &self,
         hash: &Hash,
         before_ms: Option<u64>,
     ) -> Result<State<(Peer, Record)>, Refusal> {
-        let all = self.ask_all(self.find(hash, before_ms)).await?;
+        let all = self.forward(Bytes::new(), String::new(), self.find(hash, before_ms)).await?;
         let is_incomplete = all.is_incomplete || all.responses.iter().any(|answer| answer.refusal.is_some());
         match best(hash, all.responses.into_iter().map(|answer| (Peer::Store(answer.store.clone()), answer)))?
         {
@@ -208,9 +203,8 @@ impl Files {
         offset: u64,
         data: Bytes,
     ) -> Result<StoreResponse, Refusal> {
-        let is_from_site = self.site.is_some();
-        let site_now_ms = is_from_site.then(|| self.delivery.clock.now_ms());
-        let part = WritePart { file: Some(record.to_wire()), offset, data, is_from_site, site_now_ms };
+        let site_now_ms = self.site.as_ref().map(|_| self.delivery.clock.now_ms());
+        let part = WritePart { file: Some(record.to_wire()), offset, data, site_now_ms };
         self.ask(peer, Request::Write(part)).await
     }
 
@@ -249,12 +243,6 @@ impl Files {
                 return Err(Refusal::malformed("a site stores no files for other gateways"));
             }
             Request::Write(part) => return self.receive(store, part).await,
-            Request::Displace(Displace { hash, uploaded_ms }) => {
-                let stored = store.record(&wire_hash(&hash)?).await?;
-                if let Some(later) = stored.filter(|stored| stored.uploaded_ms > uploaded_ms) {
-                    store.remove(&later, false).await?;
-                }
-            }
             Request::Announce(Announce { hashes }) => {
                 let keys =
                     hashes.iter().take(ANNOUNCED_MAX).map(|hash| Ok(key(EXPECTED, &wire_hash::<32>(hash)?)));

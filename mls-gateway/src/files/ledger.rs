@@ -90,6 +90,14 @@ impl Ledger {
         metrics::attachment_store(total.listed, self.store_limit);
     }
 
+    /// How much has to be deleted before so many bytes fit into the store.
+    pub(super) fn missing(&self, bytes: u64, disk_room: u64) -> u64 {
+        let mut counts = self.counts.lock();
+        let total = counts.entry(None).or_default();
+        let needed = total.reserved + bytes;
+        needed.saturating_sub(disk_room).max((total.stored() + needed).saturating_sub(self.store_limit))
+    }
+
     /// `disk_room` is what the local disk can spare. Without a person, only the store's limits apply.
     pub(super) fn reserve(
         self: &Arc<Self>,

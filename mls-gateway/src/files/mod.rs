@@ -1,6 +1,6 @@
 //! Attachments: encrypted files that clients upload and download by their SHA-256.
 //!
-//! Invariants: a file can be read only after all of it has matched its hash. Its first uploader owns it, and no later upload changes its
+//! Invariants: a file can be read only after all of it has matched its hash. Once a store has it, no later upload changes its
 //! owner or its expiry (`ownership`). Only its region and sites write it to a disk. No message waits for a file.
 //!
 //! `http` authenticates, and `transfer` decides where a file goes or comes from. `store` keeps files in a `folder` or a `bucket`, `exchange`

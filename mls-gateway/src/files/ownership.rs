@@ -1,16 +1,16 @@
-//! Which of several uploads of a file counts: the earliest.
+//! Several uploads of one file. None of them ever shortens the life of another.
 //!
-//! Every member who has downloaded a file can upload it again. Usually a store knows the hash by then. But the original may still wait at a
-//! site, and must then replace the second upload when it arrives, even if that has been deleted.
+//! Every member who has downloaded a file can upload it again. Usually a store knows the hash by then, and ignores that. But the original may
+//! still wait at a site. It is then accepted beside the second upload, even if that has been deleted, and the file stays as long as one of them.
+//! The times of the uploads decide only what is ignored, so a site with a wrong clock, or a stolen one, cannot delete a stored file.
 
 use std::{io, time::Duration};
 
-use concordat_proto::files::v1::{Displace, StoreResponse, WritePart, store_request::Request};
+use concordat_proto::files::v1::{StoreResponse, WritePart};
 use tokio::time::timeout;
 
 use super::{
     Files, Hash,
-    exchange::Peer,
     parts::Source,
     record::Record,
     refusal::Refusal,
@@ -37,49 +37,36 @@ impl Files {
         }
     }
 
-    /// What this store and those that answer in time know about a file.
-    pub(super) async fn known(&self, hash: &Hash, before_ms: Option<u64>) -> io::Result<State> {
+    /// A file's record, if this store has it or one that answers in time. Fails if it was deleted, because another upload would keep it alive.
+    pub(super) async fn known(&self, hash: &Hash, before_ms: Option<u64>) -> Result<Option<Record>, Refusal> {
         let (own, other) = tokio::join!(
             self.own_state(hash, before_ms),
             timeout(SEARCH_WAIT, self.search_nearby(hash, before_ms))
         );
-        Ok(match (own?, other) {
-            (State::Deleted, _) => State::Deleted,
-            (State::Stored(record), _) | (_, Ok(Ok(State::Stored((_, record))))) => State::Stored(record),
-            (_, Ok(Ok(State::Deleted))) => State::Deleted,
-            (State::Pending, _) | (_, Ok(Ok(State::Pending))) => State::Pending,
-            _ => State::Unknown,
-        })
-    }
-
-    /// What this store has deleted may have been a second upload.
-    pub(super) async fn original_of_deleted(&self, hash: &Hash) -> io::Result<Option<(Peer, Record)>> {
-        let Some(store) = &self.store else { return Ok(None) };
-        let found = self.search_nearby(hash, store.uploaded_ms(hash).await?).await;
-        Ok(found.and_then(State::stored).ok())
+        match (own?, other) {
+            (State::Stored(record), _) | (_, Ok(Ok(State::Stored((_, record))))) => Ok(Some(record)),
+            (State::Deleted, _) | (_, Ok(Ok(State::Deleted))) => Err(Refusal::deleted()),
+            _ => Ok(None),
+        }
     }
 
     /// The upload that makes this one from a site needless: itself, or an earlier one. Fails if that was deleted.
     async fn original_of(&self, record: &Record) -> Result<Option<Record>, Refusal> {
-        match self.known(&record.hash, None).await? {
-            State::Unknown | State::Pending => Ok(None),
-            State::Stored(stored) if !record.replaces(&stored) => Ok(Some(stored)),
-            _ => match self.known(&record.hash, Some(record.uploaded_ms + 1)).await? {
-                State::Unknown | State::Pending => Ok(None),
-                earlier => earlier.stored().map(Some),
-            },
+        match self.known(&record.hash, None).await {
+            Ok(known) if known.is_none_or(|stored| !record.precedes(&stored)) => Ok(known),
+            _ => self.known(&record.hash, Some(record.uploaded_ms + 1)).await,
         }
     }
 
     /// Takes a part of an upload from another gateway.
     pub(super) async fn receive(&self, store: &Store, part: WritePart) -> Result<StoreResponse, Refusal> {
         let answer = |received| StoreResponse { received, ..Default::default() };
-        let WritePart { file, offset, data, is_from_site, site_now_ms } = part;
+        let WritePart { file, offset, data, site_now_ms } = part;
         let (sent, now_ms) = (Record::from_wire(file)?, store.clock.now_ms());
         let uploaded_ms =
             site_now_ms.map_or(now_ms, |site_ms| by_own_clock(sent.uploaded_ms, site_ms, now_ms));
         let record = Record { stored_ms: now_ms, uploaded_ms, ..sent };
-        if !is_from_site {
+        if site_now_ms.is_none() {
             // The sender has searched already.
             return self.parts.write(store, &record, Source::Gateway, offset, data).await.map(answer);
         }
@@ -94,16 +81,7 @@ impl Files {
                 }
             }
         }
-        let received = self.parts.write(store, &record, Source::Site, offset, data).await?;
-        // With the stored time, because other gateways may share this bucket.
-        if received >= record.size
-            && site_now_ms.is_some()
-            && let Some(uploaded_ms) = store.uploaded_ms(&record.hash).await?
-        {
-            let displace = Displace { hash: record.hash.to_vec().into(), uploaded_ms };
-            _ = timeout(SEARCH_WAIT, self.ask_all(Request::Displace(displace))).await;
-        }
-        Ok(answer(received))
+        self.parts.write(store, &record, Source::Site, offset, data).await.map(answer)
     }
 }
 

@@ -12,10 +12,11 @@ use std::{
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use group_log::account;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tempfile::TempPath;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     IDLE_TIMEOUT,
@@ -23,7 +24,7 @@ use super::{
     blocking,
     folder::unless_missing,
     ledger::Reservation,
-    record::{EXPECTED, HEADER_BYTES, Record, key},
+    record::{EXPECTED, HEADER_BYTES, Record, key, parse_hash},
     refusal::Refusal,
     store::{State, Store},
 };
@@ -79,7 +80,7 @@ impl Parts {
             return Err(Refusal::deleted());
         }
         if room.is_none() {
-            if matches!(store.state(&record.hash).await?, State::Stored(stored) if !record.replaces(&stored))
+            if matches!(store.state(&record.hash).await?, State::Stored(stored) if !record.precedes(&stored))
             {
                 return Ok(record.size);
             }
@@ -110,15 +111,17 @@ impl Parts {
         Ok(())
     }
 
-    /// Deletes the files whose senders have given up.
+    /// Deletes the files whose senders have given up, and those of erased people.
     pub(super) async fn keep_tidy(&self, store: &Store) {
         loop {
+            let last = store.restrictions.last();
             if let Err(error) = self.tidy(store).await {
                 tracing::warn!(%error, "cannot delete unfinished attachments");
             }
             // Only entries in use or with a reservation stay.
             self.0.lock().retain(|_, file| Arc::get_mut(file).is_none_or(|room| room.get_mut().is_some()));
-            sleep(IDLE_TIMEOUT).await;
+            sleep(Duration::from_secs(1)).await;
+            _ = timeout(IDLE_TIMEOUT, store.restrictions.reached(last + 1)).await;
         }
     }
 
@@ -126,9 +129,10 @@ impl Parts {
         for (prefix, patience) in [Source::Gateway, Source::Site].map(Source::place) {
             let mut listing = store.local.list(prefix);
             while let Some(listed) = listing.try_next().await? {
-                let is_ours =
-                    listed.key.split(['/', '.']).nth(1).and_then(super::record::parse_hash::<32>).is_some();
-                if is_ours && store.age(listed.modified_ms) > patience {
+                let Some((owner, incarnation)) = owner_of(&listed.key) else { continue };
+                if store.age(listed.modified_ms) > patience
+                    || store.restrictions.incarnation(&owner) > incarnation
+                {
                     self.delete(store, &listed.key).await?;
                 }
             }
@@ -139,7 +143,14 @@ impl Parts {
 
 /// With the owner in the name, nobody can spoil another person's upload.
 fn name_of(record: &Record, source: Source) -> String {
-    format!("{}.{}.{}", key(source.place().0, &record.hash), hex::encode(record.owner), record.size)
+    let Record { hash, owner, incarnation, size, .. } = record;
+    format!("{}.{}.{incarnation}.{size}", key(source.place().0, hash), hex::encode(owner))
+}
+
+/// The owner and the incarnation in a name. `None` for anything else that lies in the operator's folder.
+fn owner_of(name: &str) -> Option<(account::Digest, u64)> {
+    let [_, _, owner, incarnation, _] = Vec::from_iter(name.split(['/', '.']))[..] else { return None };
+    Some((parse_hash(owner)?, incarnation.parse().ok()?))
 }
 
 fn append(path: &Path, offset: u64, data: &[u8]) -> io::Result<u64> {

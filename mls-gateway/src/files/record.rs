@@ -12,6 +12,8 @@ use super::{FILE_BYTES_MAX, Hash, refusal::Refusal};
 pub(super) const FILES: &str = "files";
 /// An empty object for each file, whose name is its record. One listing finds a person's files.
 pub(super) const OWNERS: &str = "owners";
+/// For a file with several owners, an empty object for each that its header does not name.
+pub(super) const SHARED: &str = "shared";
 /// For each file that was deleted the time of its upload, so that nobody uploads it again.
 pub(super) const DELETED: &str = "deleted";
 /// An empty object for each file that a site has announced.
@@ -32,7 +34,7 @@ pub(super) struct Record {
     pub incarnation: u64,
     /// Its retention begins then.
     pub stored_ms: u64,
-    /// Of two uploads of a file, the earlier one counts. It is before `stored_ms` if the file has waited at a site.
+    /// Before `stored_ms` if the file has waited at a site.
     pub uploaded_ms: u64,
 }
 
@@ -55,8 +57,8 @@ impl Record {
         self.size.max(COST_MIN)
     }
 
-    /// Whether this upload takes the file from the one that is stored.
-    pub(super) fn replaces(&self, stored: &Self) -> bool {
+    /// Whether this upload counts although the file is stored: it is another person's, and earlier.
+    pub(super) fn precedes(&self, stored: &Self) -> bool {
         self.owner != stored.owner && self.uploaded_ms < stored.uploaded_ms
     }
 
@@ -102,6 +104,14 @@ impl Record {
             stored_ms: stored_ms.parse().ok()?,
             uploaded_ms: uploaded_ms.parse().ok()?,
         })
+    }
+
+    pub(super) fn shared_key(&self) -> String {
+        format!("{}/{}", key(SHARED, &self.hash), self.owner_key().replace('/', "."))
+    }
+
+    pub(super) fn from_shared_key(key: &str) -> Option<Self> {
+        Self::from_owner_key(key.rsplit('/').next()?)
     }
 
     pub(super) fn to_wire(self) -> FileInfo {

@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use group_log::account::{Digest, digest};
+use group_log::account::digest;
 use parking_lot::Mutex;
 use service_kit::clock::SharedClock;
 use tempfile::{TempDir, TempPath};
@@ -27,7 +27,7 @@ use super::{
     bucket::Bucket,
     folder::{Folder, unless_missing},
     ledger::{Account, LISTING_TTL, Ledger, Reservation},
-    record::{DELETED, EXPECTED, FILES, HEADER_BYTES, OWNERS, Record, key},
+    record::{DELETED, EXPECTED, FILES, HEADER_BYTES, OWNERS, Record, SHARED, key},
     refusal::Refusal,
 };
 use crate::{delivery::Delivery, identity::Restrictions, readiness::Space};
@@ -150,8 +150,14 @@ impl Store {
         header.map(|header| Record::from_header(*hash, &header)).transpose()
     }
 
+    /// The uploads of a file besides the one in its header. Each has come from another site.
+    pub(super) async fn further_uploads(&self, hash: &Hash) -> io::Result<Vec<Record>> {
+        let listed: Vec<_> = self.backend.list(&key(SHARED, hash)).try_collect().await?;
+        Ok(listed.iter().filter_map(|listed| Record::from_shared_key(&listed.key)).collect())
+    }
+
     /// When the file that is stored or deleted here was uploaded.
-    pub(super) async fn uploaded_ms(&self, hash: &Hash) -> io::Result<Option<u64>> {
+    async fn uploaded_ms(&self, hash: &Hash) -> io::Result<Option<u64>> {
         if let Some(record) = self.record(hash).await? {
             return Ok(Some(record.uploaded_ms));
         }
@@ -173,7 +179,9 @@ impl Store {
     pub(super) async fn state(&self, hash: &Hash) -> io::Result<State> {
         if let Some(record) = self.record(hash).await? {
             let over = if self.is_site { State::Unknown } else { State::Deleted };
-            return Ok(if self.is_over(&record) { over } else { State::Stored(record) });
+            let uploads =
+                if self.is_over(&record) { self.further_uploads(hash).await? } else { vec![record] };
+            return Ok(uploads.into_iter().find(|upload| !self.is_over(upload)).map_or(over, State::Stored));
         }
         let (deleted, expected) = (key(DELETED, hash), key(EXPECTED, hash));
         Ok(match tokio::try_join!(self.backend.has(&deleted), self.backend.has(&expected))? {
@@ -201,11 +209,17 @@ impl Store {
     pub(super) async fn reserve(&self, record: &Record, person: Account) -> Result<Reservation, Refusal> {
         match self.reserve_free(record, person).await {
             Err(refusal) if self.is_site && refusal.0.reason == "STORE_FULL" => {
-                self.evict(record.cost()).await?;
+                self.evict(self.ledger.missing(record.cost(), self.disk_room().await?)).await?;
                 self.reserve_free(record, person).await
             }
             reserved => reserved,
         }
+    }
+
+    async fn disk_room(&self) -> io::Result<u64> {
+        let folder = self.local.0.clone();
+        let Space { free, total } = blocking(move || space(&folder)).await?;
+        Ok(free.saturating_sub(DISK_RESERVE_BYTES.min(total / 2)))
     }
 
     async fn reserve_free(&self, record: &Record, person: Account) -> Result<Reservation, Refusal> {
@@ -213,12 +227,11 @@ impl Store {
             let counted = timeout(FIRST_COUNT_WAIT, self.counted.cancelled()).await;
             counted.map_err(|_| Refusal::unavailable("its files have not been counted yet"))?;
         }
-        let folder = self.local.0.clone();
-        let Space { free, total } = blocking(move || space(&folder)).await?;
-        let reserve = || {
-            self.ledger.reserve(person, record.cost(), free.saturating_sub(DISK_RESERVE_BYTES.min(total / 2)))
-        };
-        let Some(person) = person else { return reserve() };
+        let disk_room = self.disk_room().await?;
+        let reserve = || self.ledger.reserve(person, record.cost(), disk_room);
+        if person.is_none() {
+            return reserve();
+        }
         self.count(person, LISTING_TTL).await?;
         if let Ok(reservation) = reserve() {
             return Ok(reservation);
@@ -228,21 +241,23 @@ impl Store {
         reserve()
     }
 
-    async fn count(&self, person: Digest, unless_within: Duration) -> io::Result<()> {
-        if self.ledger.was_listed_within(Some(person), unless_within) {
+    pub(super) async fn count(&self, person: Account, unless_within: Duration) -> io::Result<()> {
+        if self.ledger.was_listed_within(person, unless_within) {
             return Ok(());
         }
+        let is_in_quota =
+            |file: &Record| !self.is_over(file) && (!self.is_site || self.unsent.lock().contains(&file.hash));
         let listing = async {
-            let (mut listing, mut bytes) = (self.backend.list(&key(OWNERS, &person)), 0);
+            let prefix = person.map_or(OWNERS.into(), |person| key(OWNERS, &person));
+            let (mut listing, mut bytes) = (self.backend.list(&prefix), 0);
             while let Some(listed) = listing.try_next().await? {
                 bytes += Record::from_owner_key(&listed.key)
-                    .filter(|file| !self.is_over(file))
-                    .filter(|file| !self.is_site || self.unsent.lock().contains(&file.hash))
+                    .filter(|file| person.is_none() || is_in_quota(file))
                     .map_or(0, |file| file.cost());
             }
             Ok(bytes)
         };
-        self.ledger.recount(Some(person), listing).await
+        self.ledger.recount(person, listing).await
     }
 
     /// Stores a verified file, unless the store has it from an earlier upload. The caller must not cancel this.
@@ -261,8 +276,12 @@ impl Store {
         if self.is_over(record) {
             return Err(Refusal::deleted());
         }
-        let later = self.record(&record.hash).await?;
-        if later.is_some_and(|stored| !record.replaces(&stored)) {
+        if let Some(stored) = self.record(&record.hash).await? {
+            if record.precedes(&stored) && !self.is_site {
+                self.backend.mark(&record.owner_key()).await?;
+                self.backend.mark(&record.shared_key()).await?;
+                room.is_stored = true;
+            }
             return Ok(());
         }
         let (header, path) = (record.header(), spooled.to_path_buf());
@@ -279,11 +298,6 @@ impl Store {
         }
         room.is_stored = put.is_ok();
         drop(room);
-        put?;
-        if let Some(later) = later {
-            self.ledger.release(later.cost());
-            self.backend.delete(&later.owner_key()).await?;
-        }
-        Ok(())
+        Ok(put?)
     }
 }

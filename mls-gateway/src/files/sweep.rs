@@ -56,8 +56,12 @@ impl Store {
     }
 
     async fn sweep_all(&self) -> io::Result<()> {
+        // Uploads wait for the first count, and deleting can take minutes.
+        if !self.counted.is_cancelled() {
+            self.count(None, Duration::ZERO).await?;
+            self.counted.cancel();
+        }
         self.ledger.recount(None, self.sweep(OWNERS)).await?;
-        self.counted.cancel();
         for prefix in [DELETED, EXPECTED] {
             let mut listing = self.backend.list(prefix);
             while let Some(listed) = listing.try_next().await? {
@@ -91,7 +95,7 @@ impl Store {
         Ok(kept)
     }
 
-    /// Drops a site's oldest copies to free `bytes`, and some more so that the next files need no listing.
+    /// Drops a site's oldest copies to free `bytes`, and some more so that the next files need no listing. Drops none if all are too few.
     pub(super) async fn evict(&self, bytes: u64) -> io::Result<()> {
         let (mut listing, mut oldest) = (self.backend.list(OWNERS), BTreeMap::new());
         while let Some(listed) = listing.try_next().await? {
@@ -102,9 +106,10 @@ impl Store {
                 oldest.pop_last();
             }
         }
-        let (wanted, mut freed) = (bytes + oldest.values().map(Record::cost).sum::<u64>() / 32, 0);
+        let all = oldest.values().map(Record::cost).sum::<u64>();
+        let (wanted, mut freed) = (bytes + all / 32, 0);
         while freed < wanted
-            && bytes <= self.ledger.store_limit
+            && bytes <= all
             && let Some((_, copy)) = oldest.pop_first()
         {
             self.delete(&copy).await?;
@@ -113,29 +118,43 @@ impl Store {
         Ok(())
     }
 
-    /// Only a file's region remembers that it was deleted.
+    /// Deletes an upload, and its file unless that has another one.
     pub(super) async fn delete(&self, record: &Record) -> io::Result<()> {
-        self.remove(record, !self.is_site).await
-    }
-
-    pub(super) async fn remove(&self, record: &Record, is_remembered: bool) -> io::Result<()> {
         let _adding = self.adding[usize::from(record.hash[0])].lock().await;
-        // An upload that has failed leaves its record, and the file may then belong to another upload.
-        let is_its_file = match self.record(&record.hash).await {
-            Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => true,
-            stored => stored? == Some(*record),
-        };
-        if is_its_file {
-            let name = key(DELETED, &record.hash);
-            let mark = || self.backend.write(&name, record.uploaded_ms.to_be_bytes().into());
-            // A full disk may have no room for the mark until the file is gone.
-            let marked = if is_remembered { mark().await } else { Ok(()) };
-            self.backend.delete(&key(FILES, &record.hash)).await?;
-            self.ledger.release(record.cost());
-            if marked.is_err() {
-                mark().await?;
+        let first = match self.record(&record.hash).await {
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
+                Some(*record)
             }
+            stored => stored?,
+        };
+        let further = self.further_uploads(&record.hash).await?;
+        // An upload that has failed leaves its record, and the file may then belong to another upload.
+        if let Some(first) = first.filter(|first| first == record || further.contains(record)) {
+            let mut is_needed = false;
+            for other in
+                further.iter().chain([&first]).filter(|other| *other != record && !self.is_over(other))
+            {
+                // A longer retention time does not bring back an upload that was swept.
+                is_needed |= self.backend.has(&other.owner_key()).await?;
+            }
+            if !is_needed {
+                self.delete_file(record).await?;
+            }
+            self.ledger.release(record.cost());
+        }
+        if further.contains(record) {
+            self.backend.delete(&record.shared_key()).await?;
         }
         self.backend.delete(&record.owner_key()).await
+    }
+
+    /// Only a file's region remembers that it was deleted.
+    async fn delete_file(&self, record: &Record) -> io::Result<()> {
+        let name = key(DELETED, &record.hash);
+        let mark = || self.backend.write(&name, record.uploaded_ms.to_be_bytes().into());
+        let marked = if self.is_site { Ok(()) } else { mark().await };
+        self.backend.delete(&key(FILES, &record.hash)).await?;
+        // A full disk may have no room for the mark until the file is gone.
+        if marked.is_err() { mark().await } else { Ok(()) }
     }
 }

@@ -19,15 +19,7 @@ impl Files {
         region: String,
         body: &mut Upload,
     ) -> Result<bool, Refusal> {
-        let exists = match self.known(&record.hash, None).await? {
-            State::Unknown => false,
-            // Within a site it means that somebody is fetching the file, which may not exist.
-            State::Pending => self.site.is_none(),
-            // A second upload would keep it alive.
-            State::Deleted => return Err(Refusal::deleted()),
-            State::Stored(_) => true,
-        };
-        if exists {
+        if self.known(&record.hash, None).await?.is_some() {
             return body.verify_into(&record.hash, io::sink()).await.map(|_| false);
         }
         let is_here = self.site.is_some() || region == self.delivery.cluster.region;
@@ -79,16 +71,13 @@ impl Files {
         reader: &Digest,
     ) -> Result<(u64, Chunks), Refusal> {
         let mut own = self.own_state(hash, None).await;
-        if matches!(own, Ok(State::Deleted))
-            && let Some((peer, record)) = self.original_of_deleted(hash).await?
-        {
-            return Ok((record.size, self.stream_from(peer, record)));
-        }
-        if !matches!(own, Ok(State::Stored(_) | State::Deleted)) {
+        if !matches!(own, Ok(State::Stored(_))) {
             match (self.search_nearby(hash, None).await, &self.site) {
                 (Ok(State::Stored((peer, record))), _) => {
                     return Ok((record.size, self.stream_from(peer, record)));
                 }
+                // Only after the search, because what this store has deleted may have been a second upload.
+                _ if matches!(own, Ok(State::Deleted)) => {}
                 (Ok(State::Pending), _) => return Err(Refusal::pending()),
                 (Ok(State::Deleted), _) => return Err(Refusal::deleted()),
                 (_, Some(site)) if own.is_ok() => {

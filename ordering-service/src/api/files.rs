@@ -8,7 +8,6 @@ use concordat_proto::{
     files::v1::{
         FileState, ForwardRequest, ForwardResponse, ServeRequest, ServeResponse, StoreRequest, StoreResponse,
         file_exchange_server::{FileExchange, FileExchangeServer},
-        store_request::Request as Asked,
     },
 };
 use futures::{
@@ -48,19 +47,6 @@ struct Store {
     missed_since: Option<Instant>,
 }
 
-impl Store {
-    /// What this store gets of a request. Only a gateway that speaks for its clients can take a file from them.
-    fn permitted(&self, caller: &ClientScope, mut request: StoreRequest) -> Option<StoreRequest> {
-        match &mut request.request {
-            _ if caller.includes(&self.scope) => {}
-            Some(Asked::Displace(_)) => return None,
-            Some(Asked::Write(part)) => part.site_now_ms = None,
-            _ => {}
-        }
-        Some(request)
-    }
-}
-
 #[derive(Default)]
 struct Stores(BTreeMap<Bytes, Store>);
 
@@ -72,11 +58,7 @@ impl Stores {
         });
     }
 
-    fn targets(
-        &self,
-        caller: &ClientScope,
-        request: &ForwardRequest,
-    ) -> Vec<(mpsc::Sender<Question>, StoreRequest)> {
+    fn targets(&self, caller: &ClientScope, request: &ForwardRequest) -> Vec<mpsc::Sender<Question>> {
         let stores = self.0.iter();
         let chosen = if !request.store.is_empty() {
             Vec::from_iter(self.0.get_key_value(&request.store))
@@ -93,8 +75,7 @@ impl Stores {
             };
             Vec::from_iter(stores.filter(|(_, store)| store.region == request.region).max_by_key(rank))
         };
-        let asked = |store: &Store| store.permitted(caller, request.request.clone()?);
-        chosen.into_iter().filter_map(|(_, store)| Some((store.questions.clone(), asked(store)?))).collect()
+        chosen.into_iter().map(|(_, store)| store.questions.clone()).collect()
     }
 }
 
@@ -188,9 +169,9 @@ impl FileExchange for FilesApi {
     async fn forward(&self, request: Request<ForwardRequest>) -> Result<Response<ForwardResponse>, Status> {
         let scope = ClientScope::of(&self.rules, request.extensions());
         let forward = request.into_inner();
-        if forward.request.is_none() || forward.caller.len() != 16 {
+        let Some(request) = forward.request.as_ref().filter(|_| forward.caller.len() == 16) else {
             return Err(Status::invalid_argument("expected a request, and a caller of 16 bytes"));
-        }
+        };
         let targets = {
             let mut stores = self.stores.lock();
             stores.forget_departed();
@@ -199,7 +180,7 @@ impl FileExchange for FilesApi {
         let is_search = forward.store.is_empty() && forward.region.is_empty();
         let limit = if is_search { SEARCH_TIMEOUT } else { TRANSFER_TIMEOUT };
         let mut answers: FuturesUnordered<_> =
-            targets.into_iter().map(|(store, request)| timeout(limit, ask(store, request))).collect();
+            targets.into_iter().map(|store| timeout(limit, ask(store, request.clone()))).collect();
         let mut all = ForwardResponse::default();
         while let Some(answer) = answers.next().await {
             match answer {
@@ -217,36 +198,24 @@ impl FileExchange for FilesApi {
 
 #[cfg(test)]
 mod tests {
-    use concordat_proto::files::v1::WritePart;
-
     use super::*;
 
     #[test]
-    fn a_gateway_writes_to_its_own_operator_and_takes_no_file_from_another() {
+    fn a_gateway_writes_to_a_store_that_speaks_for_its_clients() {
         let [(west, _open), (east, _also_open)] = [(); 2].map(|()| mpsc::channel(1));
         let stores = [("west=*@west", &west), ("east=*@east", &east)].map(|(rule, questions)| {
             let (scope, questions) = (ClientScope::with_rule(rule), questions.clone());
             (rule.into(), Store { region: "main".into(), scope, questions, missed_since: None })
         });
         let stores = Stores(stores.into());
-        let passed = |rule, caller: u8, region: &str, asked| {
-            let request = Some(StoreRequest { request: Some(asked) });
-            let forward = ForwardRequest {
-                caller: vec![caller].into(),
-                region: region.into(),
-                request,
-                ..Default::default()
-            };
-            let targets = stores.targets(&ClientScope::with_rule(rule), &forward).into_iter();
-            Vec::from_iter(targets.map(|(store, asked)| (store.same_channel(&west), asked.request.unwrap())))
-        };
-        let write = |site_now_ms| Asked::Write(WritePart { site_now_ms, ..Default::default() });
         for caller in 0..20 {
-            assert_eq!(passed("ship=*@west", caller, "main", write(Some(1))), [(true, write(Some(1)))]);
+            let request =
+                ForwardRequest { caller: vec![caller].into(), region: "main".into(), ..Default::default() };
+            let chosen = |rule| stores.targets(&ClientScope::with_rule(rule), &request);
+            for (rule, own) in [("a=*@west", &west), ("b=crew-*@west", &west), ("c=ann@east", &east)] {
+                assert!(chosen(rule)[0].same_channel(own), "{rule}");
+            }
+            assert_eq!(chosen("d=*@north").len(), 1);
         }
-        assert_eq!(passed("north=*@north", 0, "main", write(Some(1)))[0].1, write(None));
-        let displace = || Asked::Displace(Default::default());
-        assert_eq!(passed("ship=*@west", 0, "", displace()), [(true, displace())]);
-        assert_eq!(passed("all=*", 0, "", displace()).len(), 2);
     }
 }

@@ -222,7 +222,11 @@ impl Site {
                 return Err(Refusal::pending());
             }
             let began = Instant::now();
-            data = files.read_from(&peer, &record, offset, pace.part_bytes).await?;
+            let read = files.read_from(&peer, &record, offset, pace.part_bytes).await;
+            if read.as_ref().is_err_and(Refusal::is_deleted) {
+                files.parts.discard(&self.store, &record, Source::Cluster).await?;
+            }
+            data = read?;
             pace.measure(data.len(), began.elapsed());
             self.wanted.update(hash, |want| (want.failures, want.blocking_since) = (0, None));
         }

@@ -24,6 +24,8 @@ use crate::files::{
 };
 
 const OUTGOING: &str = "outgoing";
+/// How often the store that has a part of a file is tried before another. With the pauses between them, that outlasts a restart.
+const STORE_ATTEMPTS: u32 = 9;
 
 /// Ordered by the time of the upload.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +59,8 @@ impl Queued {
 struct Progress {
     is_announced: bool,
     sent: u64,
+    /// The store that has those bytes, and the attempts that are left for it.
+    store: Option<(Peer, u32)>,
     was_damaged: bool,
 }
 
@@ -115,9 +119,16 @@ enum Obstacle {
     File(Hash),
 }
 
-/// The failures in a row of each obstacle, and when to try again.
+struct Backoff {
+    /// In a row.
+    failures: u32,
+    until: Instant,
+    /// Smaller files may still fit.
+    least_size: u64,
+}
+
 #[derive(Default)]
-struct Obstacles(HashMap<Obstacle, (u32, Instant)>);
+struct Obstacles(HashMap<Obstacle, Backoff>);
 
 impl Obstacles {
     fn of(file: &Queued) -> [Obstacle; 3] {
@@ -132,18 +143,23 @@ impl Obstacles {
         Self::of(file)
             .iter()
             .filter_map(|obstacle| self.0.get(obstacle))
-            .any(|(_, until)| Instant::now() < *until)
+            .any(|backoff| Instant::now() < backoff.until && file.size >= backoff.least_size)
     }
 
     fn note(&mut self, file: &Queued, refusal: &Refusal) {
         let [region, quota, own] = Self::of(file);
-        let obstacle = match &refusal.0.reason[..] {
-            "STORE_UNAVAILABLE" | "STORE_FULL" => region,
-            "QUOTA" => quota,
-            _ => own,
+        let (obstacle, least_size) = match &refusal.0.reason[..] {
+            "STORE_UNAVAILABLE" => (region, 0),
+            // Half, so that a long backlog costs few attempts.
+            "STORE_FULL" => (region, file.size / 2),
+            "QUOTA" => (quota, file.size / 2),
+            _ => (own, 0),
         };
-        let failures = self.0.get(&obstacle).map_or(1, |(failures, _)| failures + 1);
-        self.0.insert(obstacle, (failures, Instant::now() + retry_pause(failures)));
+        let failures = self.0.get(&obstacle).map_or(1, |backoff| backoff.failures + 1);
+        self.0.insert(
+            obstacle,
+            Backoff { failures, until: Instant::now() + retry_pause(failures), least_size },
+        );
     }
 
     fn clear(&mut self, file: &Queued) {
@@ -272,18 +288,25 @@ impl Site {
         pace: &mut Pace,
         obstacles: &mut Obstacles,
     ) -> Result<(), Refusal> {
-        let mut resume = None;
+        // The first request is empty, and asks what an earlier attempt has left.
+        let (mut peer, mut offset, mut is_first) = (None, 0, true);
+        self.outgoing.update(file, |progress| {
+            progress.store =
+                progress.store.take().and_then(|(store, left)| Some((store, left.checked_sub(1)?)));
+            peer = progress.store.clone().map(|(store, _)| store);
+        });
         loop {
             pace.turn(self).await;
             let State::Stored(record) = self.store.state(&file.hash).await.map_err(unreadable)? else {
                 return self.withdraw(files, file).await;
             };
-            // The first request is empty, and asks what an earlier attempt has left.
-            let (peer, offset, length) = resume
-                .map_or((destination(files, file), 0, 0), |(peer, offset)| (peer, offset, pace.part_bytes));
+            let (to, length) = (
+                peer.unwrap_or_else(|| destination(files, file)),
+                if is_first { 0 } else { pace.part_bytes },
+            );
             let data = self.store.read_part(&record, offset, length).await.map_err(unreadable)?;
             let (bytes, began) = (data.len(), Instant::now());
-            let written = files.write_to(&peer, &record, offset, data).await;
+            let written = files.write_to(&to, &record, offset, data).await;
             let is_repetition = match &written {
                 Ok(answer) => answer.file.as_ref().is_some_and(|file| file.owner != record.owner[..]),
                 Err(refusal) => refusal.is_deleted(),
@@ -303,8 +326,10 @@ impl Site {
                 obstacles.clear(file);
             }
             pace.measure(bytes, began.elapsed());
-            self.outgoing.update(file, |progress| progress.sent = received);
-            resume = Some((Peer::Store(store), received));
+            (peer, offset, is_first) = (Some(Peer::Store(store)), received, false);
+            self.outgoing.update(file, |progress| {
+                (progress.sent, progress.store) = (received, peer.clone().zip(Some(STORE_ATTEMPTS)));
+            });
         }
     }
 }
@@ -316,4 +341,28 @@ fn destination(files: &Files, file: &Queued) -> Peer {
         all.live_shards().any(|shard| concordat_proto::catalogue::region_of(&shard.cell) == file.region)
     });
     Peer::InRegion(if exists { &file.region } else { &cluster.region }.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_file_that_does_not_fit_holds_up_no_small_one() {
+        let file = |owner, size| Queued {
+            at_ms: 0,
+            hash: [owner; 32],
+            owner: [owner; 16],
+            size,
+            region: "main".into(),
+        };
+        let held = |refusal| {
+            let mut obstacles = Obstacles::default();
+            obstacles.note(&file(1, 900), &refusal);
+            [file(1, 900), file(2, 900), file(1, 9)].map(|file| obstacles.hold(&file))
+        };
+        assert_eq!(held(Refusal::quota(1)), [true, false, false]);
+        assert_eq!(held(Refusal::disk_full()), [true, true, false]);
+        assert_eq!(held(Refusal::unavailable("")), [true; 3]);
+    }
 }

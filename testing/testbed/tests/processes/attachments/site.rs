@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 
 use links::{Cut, Quality};
 use mls_client::app::{NewFile, Picture};
-use testbed::ship::{Line, Ship, ShipOptions};
+use testbed::ship::{Line, SATELLITE, Ship, ShipOptions};
 
 use super::*;
 use crate::released_reader;
@@ -96,44 +96,103 @@ async fn nobody_fills_a_site_with_copies_or_takes_over_a_file_by_uploading_it_ag
     until_got(&eve, &files[1], refused("410 DELETED")).await;
 }
 
-/// Eve and Mal read Ann's files aboard, and upload them over another connection while the site is cut off.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_file_stays_its_authors_if_a_member_brings_it_ashore_first() {
-    let line = Line::new(false).unwrap();
+/// Two gateways ashore, and one aboard with these flags.
+async fn with_two_stores(flags: &[&str]) -> Ship {
+    let line = Line::new(true).unwrap();
     let cluster = Cluster::prepare(line.cluster_options(1, 2, 1)).unwrap();
-    let gateways = cluster.gateways();
-    gateways[2].service().add_args(["--away-days=1".to_owned()]);
+    let aboard = &cluster.gateways()[2];
+    aboard.service().add_args(flags.iter().chain(&["--away-days=1"]).map(ToString::to_string));
     cluster.launch().await.unwrap();
+    until_got(&Caller::new(&cluster, aboard, "bob").unwrap(), &File::random(16), refused("404 NOT_FOUND"))
+        .await;
+    Ship { cluster, line }
+}
+
+/// Members read Ann's files aboard, and upload them over another connection while the site is cut off.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_was_uploaded_on_both_sides_of_a_cut_stays_until_both_people_are_erased() {
+    let Ship { cluster, line } = with_two_stores(&[]).await;
+    let gateways = cluster.gateways();
     let at = |gateway: usize, person| Caller::new(&cluster, &gateways[gateway], person).unwrap();
-    let erase = async |person| app(&cluster, 0, person).await.delete_account().await.unwrap();
-    until_got(&at(2, "bob"), &File::random(16), refused("404 NOT_FOUND")).await;
+    let ashore = |folder| count(&gateways[0], folder) + count(&gateways[1], folder);
     line.cut(Cut::Reset).unwrap();
-
+    let mut files = Vec::new();
     // The site sends to one of the two stores.
-    let taken = [(0, "eve"), (1, "eve"), (0, "mal"), (1, "mal")].map(|by| (by, File::random(5000)));
-    for ((gateway, member), file) in &taken {
-        assert_eq!((at(2, "ann").put(file).await, at(*gateway, member).put(file).await), (Ok(201), Ok(201)));
+    for (member, gateway) in ["eve", "mal", "zoe"].into_iter().flat_map(|member| [(member, 0), (member, 1)]) {
+        let file = File::random(5000);
+        assert_eq!((at(2, "ann").put(&file).await, at(gateway, member).put(&file).await), (Ok(201), Ok(201)));
+        files.push(file);
     }
-    let stored = || count(&gateways[0], "files") + count(&gateways[1], "files");
-    erase("eve").await;
-    until("Eve's uploads to be deleted", async || stored() == 2).await;
+    let erase = async |person, owners_left| {
+        app(&cluster, 0, person).await.delete_account().await.unwrap();
+        until("the uploads to be deleted", async || ashore("owners") == owners_left).await;
+    };
+    erase("eve", 4).await;
     line.up(LINE).unwrap();
-    until("one owner", async || {
-        stored() == 4 && count(&gateways[0], "owners") + count(&gateways[1], "owners") == 1
-    })
-    .await;
+    shows(&gateways[2], "attachment_backlog_files", 0).await;
 
-    let everybody_gets = async |expected: Result<(), String>| {
-        for gateway in 0..3 {
-            for (_, file) in &taken {
-                until_got(&at(gateway, "bob"), file, expected.clone()).await;
+    for (person, owners_left, deleted) in [("mal", 3, 0), ("ann", 2, 4), ("zoe", 0, 6)] {
+        erase(person, owners_left).await;
+        for reader in [0, 1, 2].map(|gateway| at(gateway, "bob")) {
+            for (number, file) in files.iter().enumerate() {
+                until_got(&reader, file, if number < deleted { refused("410 DELETED") } else { Ok(()) })
+                    .await;
             }
         }
-    };
-    erase("mal").await;
-    everybody_gets(Ok(())).await;
-    erase("ann").await;
-    everybody_gets(refused("410 DELETED")).await;
+    }
+    assert_eq!([ashore("files"), ashore("shared")], [0, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_waits_for_the_store_that_has_its_parts_and_an_erasure_deletes_parts() {
+    let Ship { cluster, line } = with_two_stores(&[]).await;
+    let gateways = cluster.gateways();
+    let at = |gateway: usize| Caller::new(&cluster, &gateways[gateway], "ann").unwrap();
+    let parts = || [0, 1, 2].map(|gateway| count(&gateways[gateway], "uplink-parts"));
+    let ([from_sea, from_land], start) =
+        ([(); 2].map(|()| File::random(4 * BYTES as usize)), line.traffic().unwrap());
+    let sent = || line.traffic().unwrap().since(start).outbound;
+    line.up(LINE).unwrap();
+    at(2).put(&from_sea).await.unwrap();
+    until("some parts", async || sent() > BYTES / 4).await;
+    let (before, sent_before) = (parts(), sent());
+    let store = &gateways[before[1]];
+    store.service().kill().await.unwrap();
+    until("two failed attempts", async || {
+        gateways[2].service().log_tail().matches("stays in this site's backlog").count() > 1
+    })
+    .await;
+    store.service().start().unwrap();
+    until("further parts", async || sent() > sent_before + BYTES / 2).await;
+    assert_eq!(parts(), before);
+
+    line.up(SATELLITE).unwrap();
+    at(before[0]).put(&from_land).await.unwrap();
+    until_got(&at(2), &from_land, refused("503 PENDING")).await;
+    until("the fetch to begin", async || parts()[2] == 1).await;
+    line.cut(Cut::Reset).unwrap();
+    app(&cluster, before[0], "ann").await.delete_account().await.unwrap();
+    until("no parts ashore", async || parts() == [0, 0, 1]).await;
+    line.up(LINE).unwrap();
+    until("no parts aboard", async || parts() == [0; 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_drops_no_copy_for_an_upload_that_it_refuses() {
+    let Ship { cluster, line } =
+        with_two_stores(&["--attachment-store-bytes=100000", "--attachment-person-bytes=900000"]).await;
+    let [ashore, aboard] =
+        [0, 2].map(|gateway| Caller::new(&cluster, &cluster.gateways()[gateway], "ann").unwrap());
+    let copy = File::random(20_000);
+    ashore.put(&copy).await.unwrap();
+    until_got(&aboard, &copy, Ok(())).await;
+    line.cut(Cut::Reset).unwrap();
+    aboard.put(&File::random(70_000)).await.unwrap();
+    assert_eq!(
+        (aboard.put(&File::random(40_000)).await, aboard.get(&copy).await),
+        (refused("507 STORE_FULL"), Ok(()))
+    );
+    assert_eq!(aboard.put(&File::random(30_000)).await, Ok(201));
 }
 
 /// The sample is a site's folder with one file from 1970, long expired if it had been sent.

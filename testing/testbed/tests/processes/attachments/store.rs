@@ -158,7 +158,7 @@ async fn abandoned_parts_are_deleted_after_minutes_and_those_from_a_site_after_a
     let ages = [("parts", 1), ("parts", 11), ("uplink-parts", 6 * 24 * 60), ("uplink-parts", 8 * 24 * 60)];
     let parts = ages.map(|(folder, minutes)| {
         fs::create_dir_all(store.join(folder)).unwrap();
-        let path = store.join(format!("{folder}/{}.{}.9", File::random(16).hash, "07".repeat(16)));
+        let path = store.join(format!("{folder}/{}.{}.0.9", File::random(16).hash, "07".repeat(16)));
         let written = std::time::SystemTime::now() - Duration::from_secs(60 * minutes);
         fs::File::create(&path).unwrap().set_modified(written).unwrap();
         path
