@@ -159,7 +159,6 @@ impl Files {
             owner,
             incarnation: self.delivery.restrictions.incarnation(&owner),
             stored_ms: 0,
-            uploaded_ms: 0,
         };
         let mut body = Upload::new(body, size, revoked(caller.clone()));
         let uploading = async {

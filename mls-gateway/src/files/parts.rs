@@ -80,8 +80,11 @@ impl Parts {
             return Err(Refusal::deleted());
         }
         if room.is_none() {
-            if matches!(store.state(&record.hash).await?, State::Stored(stored) if !record.precedes(&stored))
-            {
+            let is_there = match source {
+                Source::Site => store.has_from_owner(record).await?,
+                _ => matches!(store.state(&record.hash).await?, State::Stored(_)),
+            };
+            if is_there {
                 return Ok(record.size);
             }
             *room = Some(store.reserve(record, (source != Source::Cluster).then_some(record.owner)).await?);

@@ -14,14 +14,14 @@ pub(super) const FILES: &str = "files";
 pub(super) const OWNERS: &str = "owners";
 /// For a file with several owners, an empty object for each that its header does not name.
 pub(super) const SHARED: &str = "shared";
-/// For each file that was deleted the time of its upload, so that nobody uploads it again.
+/// For each file that was deleted the time at which it was stored, so that nobody uploads it again.
 pub(super) const DELETED: &str = "deleted";
 /// An empty object for each file that a site has announced.
 pub(super) const EXPECTED: &str = "expected";
 
 /// Ends with the format's version.
 const MAGIC: &[u8; 8] = b"CCDTFIL1";
-pub(super) const HEADER_BYTES: u64 = 56;
+pub(super) const HEADER_BYTES: u64 = 48;
 /// What the smallest file counts as, which bounds the number of files.
 const COST_MIN: u64 = 16 * 1024;
 
@@ -32,10 +32,7 @@ pub(super) struct Record {
     pub owner: Digest,
     /// Of the owner's account. Erasing the account raises it.
     pub incarnation: u64,
-    /// Its retention begins then.
     pub stored_ms: u64,
-    /// Before `stored_ms` if the file has waited at a site.
-    pub uploaded_ms: u64,
 }
 
 pub(super) fn key(prefix: &str, hash: &[u8]) -> String {
@@ -57,13 +54,8 @@ impl Record {
         self.size.max(COST_MIN)
     }
 
-    /// Whether this upload counts although the file is stored: it is another person's, and earlier.
-    pub(super) fn precedes(&self, stored: &Self) -> bool {
-        self.owner != stored.owner && self.uploaded_ms < stored.uploaded_ms
-    }
-
     pub(super) fn header(&self) -> Vec<u8> {
-        let numbers = [self.size, self.incarnation, self.stored_ms, self.uploaded_ms].map(u64::to_be_bytes);
+        let numbers = [self.size, self.incarnation, self.stored_ms].map(u64::to_be_bytes);
         [&MAGIC[..], &self.owner, numbers.as_flattened()].concat()
     }
 
@@ -75,7 +67,6 @@ impl Record {
             size: rest.get_u64(),
             incarnation: rest.get_u64(),
             stored_ms: rest.get_u64(),
-            uploaded_ms: rest.get_u64(),
         });
         record.filter(|record| record.size <= FILE_BYTES_MAX).ok_or_else(|| {
             io::Error::new(
@@ -86,13 +77,12 @@ impl Record {
     }
 
     pub(super) fn owner_key(&self) -> String {
-        let Self { hash, size, owner, incarnation, stored_ms, uploaded_ms } = self;
-        format!("{}/{}.{size}.{incarnation}.{stored_ms}.{uploaded_ms}", key(OWNERS, owner), hex::encode(hash))
+        let Self { hash, size, owner, incarnation, stored_ms } = self;
+        format!("{}/{}.{size}.{incarnation}.{stored_ms}", key(OWNERS, owner), hex::encode(hash))
     }
 
     pub(super) fn from_owner_key(key: &str) -> Option<Self> {
-        let [OWNERS, owner, hash, size, incarnation, stored_ms, uploaded_ms] =
-            Vec::from_iter(key.split(['/', '.']))[..]
+        let [OWNERS, owner, hash, size, incarnation, stored_ms] = Vec::from_iter(key.split(['/', '.']))[..]
         else {
             return None;
         };
@@ -102,7 +92,6 @@ impl Record {
             owner: parse_hash(owner)?,
             incarnation: incarnation.parse().ok()?,
             stored_ms: stored_ms.parse().ok()?,
-            uploaded_ms: uploaded_ms.parse().ok()?,
         })
     }
 
@@ -115,29 +104,15 @@ impl Record {
     }
 
     pub(super) fn to_wire(self) -> FileInfo {
-        let Self { hash, size, owner, incarnation, stored_ms, uploaded_ms } = self;
-        FileInfo {
-            hash: hash.to_vec().into(),
-            size,
-            owner: owner.to_vec().into(),
-            incarnation,
-            stored_ms,
-            uploaded_ms,
-        }
+        let Self { hash, size, owner, incarnation, stored_ms } = self;
+        FileInfo { hash: hash.to_vec().into(), size, owner: owner.to_vec().into(), incarnation, stored_ms }
     }
 
     pub(super) fn from_wire(file: Option<FileInfo>) -> Result<Self, Refusal> {
-        let FileInfo { hash, size, owner, incarnation, stored_ms, uploaded_ms } = file.unwrap_or_default();
+        let FileInfo { hash, size, owner, incarnation, stored_ms } = file.unwrap_or_default();
         if size > FILE_BYTES_MAX {
             return Err(Refusal::too_large());
         }
-        Ok(Self {
-            hash: wire_hash(&hash)?,
-            size,
-            owner: wire_hash(&owner)?,
-            incarnation,
-            stored_ms,
-            uploaded_ms,
-        })
+        Ok(Self { hash: wire_hash(&hash)?, size, owner: wire_hash(&owner)?, incarnation, stored_ms })
     }
 }

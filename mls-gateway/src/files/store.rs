@@ -150,16 +150,23 @@ impl Store {
         header.map(|header| Record::from_header(*hash, &header)).transpose()
     }
 
-    /// The uploads of a file besides the one in its header. Each has come from another site.
+    /// The uploads of a file besides the one in its header.
     pub(super) async fn further_uploads(&self, hash: &Hash) -> io::Result<Vec<Record>> {
         let listed: Vec<_> = self.backend.list(&key(SHARED, hash)).try_collect().await?;
         Ok(listed.iter().filter_map(|listed| Record::from_shared_key(&listed.key)).collect())
     }
 
-    /// When the file that is stored or deleted here was uploaded.
-    async fn uploaded_ms(&self, hash: &Hash) -> io::Result<Option<u64>> {
+    /// Whether the store has this file from the same person.
+    pub(super) async fn has_from_owner(&self, record: &Record) -> io::Result<bool> {
+        let Some(first) = self.record(&record.hash).await? else { return Ok(false) };
+        let further = self.further_uploads(&record.hash).await?;
+        Ok(further.iter().chain([&first]).any(|other| other.owner == record.owner && !self.is_over(other)))
+    }
+
+    /// When a file arrived here, also if it has been deleted since.
+    async fn stored_ms(&self, hash: &Hash) -> io::Result<Option<u64>> {
         if let Some(record) = self.record(hash).await? {
-            return Ok(Some(record.uploaded_ms));
+            return Ok(Some(record.stored_ms));
         }
         match self.first_bytes(&key(DELETED, hash), 8).await {
             // A mark without a time holds against every upload.
@@ -168,10 +175,10 @@ impl Store {
         }
     }
 
-    /// With a time, a file that was not uploaded before it is unknown.
+    /// With a time, a file that was not stored before it is unknown.
     pub(super) async fn state_before(&self, hash: &Hash, before_ms: Option<u64>) -> io::Result<State> {
         match before_ms {
-            Some(before) if self.uploaded_ms(hash).await?.is_none_or(|at| at >= before) => Ok(State::Unknown),
+            Some(before) if self.stored_ms(hash).await?.is_none_or(|at| at >= before) => Ok(State::Unknown),
             _ => self.state(hash).await,
         }
     }
@@ -260,7 +267,7 @@ impl Store {
         self.ledger.recount(person, listing).await
     }
 
-    /// Stores a verified file, unless the store has it from an earlier upload. The caller must not cancel this.
+    /// Stores a verified file, or adds an owner if the store has it. The caller must not cancel this.
     pub(super) async fn add(
         &self,
         record: &Record,
@@ -276,8 +283,8 @@ impl Store {
         if self.is_over(record) {
             return Err(Refusal::deleted());
         }
-        if let Some(stored) = self.record(&record.hash).await? {
-            if record.precedes(&stored) && !self.is_site {
+        if self.record(&record.hash).await?.is_some() {
+            if !self.is_site && !self.has_from_owner(record).await? {
                 self.backend.mark(&record.owner_key()).await?;
                 self.backend.mark(&record.shared_key()).await?;
                 room.is_stored = true;

@@ -138,7 +138,7 @@ impl Store {
                 is_needed |= self.backend.has(&other.owner_key()).await?;
             }
             if !is_needed {
-                self.delete_file(record).await?;
+                self.delete_file(&first).await?;
             }
             self.ledger.release(record.cost());
         }
@@ -151,7 +151,7 @@ impl Store {
     /// Only a file's region remembers that it was deleted.
     async fn delete_file(&self, record: &Record) -> io::Result<()> {
         let name = key(DELETED, &record.hash);
-        let mark = || self.backend.write(&name, record.uploaded_ms.to_be_bytes().into());
+        let mark = || self.backend.write(&name, record.stored_ms.to_be_bytes().into());
         let marked = if self.is_site { Ok(()) } else { mark().await };
         self.backend.delete(&key(FILES, &record.hash)).await?;
         // A full disk may have no room for the mark until the file is gone.

@@ -29,7 +29,6 @@ impl Files {
         let room = store.reserve(&record, Some(record.owner)).await?;
         let spooled = body.spool(&record.hash, store.spool()).await?;
         record.stored_ms = store.clock.now_ms();
-        record.uploaded_ms = record.stored_ms;
         let adding = store.add(&record, spooled, room);
         match &self.site {
             Some(site) => site.queue(&record, region, adding).await?,

@@ -62,6 +62,8 @@ struct Progress {
     /// The store that has those bytes, and the attempts that are left for it.
     store: Option<(Peer, u32)>,
     was_damaged: bool,
+    /// The region has refused it for its size.
+    lacked_room: bool,
 }
 
 pub(super) struct Outgoing {
@@ -123,8 +125,8 @@ struct Backoff {
     /// In a row.
     failures: u32,
     until: Instant,
-    /// Smaller files may still fit.
-    least_size: u64,
+    /// If room is lacking: smaller files may still fit.
+    least_size: Option<u64>,
 }
 
 #[derive(Default)]
@@ -139,21 +141,23 @@ impl Obstacles {
         ]
     }
 
-    fn hold(&self, file: &Queued) -> bool {
+    /// Without room each file is still offered once, or one that the region has deleted would stay readable here.
+    fn hold(&self, file: &Queued, lacked_room: bool) -> bool {
+        let is_meant = |least_size| lacked_room && file.size >= least_size;
         Self::of(file)
             .iter()
             .filter_map(|obstacle| self.0.get(obstacle))
-            .any(|backoff| Instant::now() < backoff.until && file.size >= backoff.least_size)
+            .any(|backoff| Instant::now() < backoff.until && backoff.least_size.is_none_or(is_meant))
     }
 
     fn note(&mut self, file: &Queued, refusal: &Refusal) {
         let [region, quota, own] = Self::of(file);
         let (obstacle, least_size) = match &refusal.0.reason[..] {
-            "STORE_UNAVAILABLE" => (region, 0),
+            "STORE_UNAVAILABLE" => (region, None),
             // Half, so that a long backlog costs few attempts.
-            "STORE_FULL" => (region, file.size / 2),
-            "QUOTA" => (quota, file.size / 2),
-            _ => (own, 0),
+            "STORE_FULL" => (region, Some(file.size / 2)),
+            "QUOTA" => (quota, Some(file.size / 2)),
+            _ => (own, None),
         };
         let failures = self.0.get(&obstacle).map_or(1, |backoff| backoff.failures + 1);
         self.0.insert(
@@ -203,8 +207,9 @@ impl Site {
             let mut batch = Vec::new();
             if self.is_line_up() {
                 let all = self.outgoing.files.lock();
-                let due =
-                    all.iter().filter(|(file, progress)| !progress.is_announced && !obstacles.hold(file));
+                let due = all
+                    .iter()
+                    .filter(|(file, progress)| !progress.is_announced && !obstacles.hold(file, true));
                 batch.extend(due.take(ANNOUNCED_MAX).map(|(file, _)| file.clone()));
             }
             let Some(first) = batch.first().cloned() else {
@@ -228,7 +233,13 @@ impl Site {
     pub(super) async fn keep_sending(&self, files: &Files) {
         let (mut pace, mut obstacles) = (Pace::new(), Obstacles::default());
         loop {
-            let next = self.outgoing.files.lock().keys().find(|file| !obstacles.hold(file)).cloned();
+            let next = self
+                .outgoing
+                .files
+                .lock()
+                .iter()
+                .find(|(file, progress)| !obstacles.hold(file, progress.lacked_room))
+                .map(|(file, _)| file.clone());
             let Some(file) = next else {
                 pace = Pace::new();
                 self.outgoing.pause().await;
@@ -252,6 +263,9 @@ impl Site {
                 Err(refusal) if !refusal.is_deleted() => {
                     tracing::warn!(region = file.region, %refusal, "an attachment stays in this site's backlog");
                     obstacles.note(&file, &refusal);
+                    self.outgoing.update(&file, |progress| {
+                        progress.lacked_room |= matches!(&refusal.0.reason[..], "STORE_FULL" | "QUOTA")
+                    });
                     pace = Pace::new();
                     continue;
                 }
@@ -276,7 +290,6 @@ impl Site {
             owner: file.owner,
             incarnation,
             stored_ms: file.at_ms,
-            uploaded_ms: file.at_ms,
         };
         files.write_to(&destination(files, file), &record, 0, Default::default()).await.map(drop)
     }
@@ -307,11 +320,7 @@ impl Site {
             let data = self.store.read_part(&record, offset, length).await.map_err(unreadable)?;
             let (bytes, began) = (data.len(), Instant::now());
             let written = files.write_to(&to, &record, offset, data).await;
-            let is_repetition = match &written {
-                Ok(answer) => answer.file.as_ref().is_some_and(|file| file.owner != record.owner[..]),
-                Err(refusal) => refusal.is_deleted(),
-            };
-            if is_repetition {
+            if written.as_ref().map_or_else(Refusal::is_deleted, |answer| answer.file.is_some()) {
                 // Or it would outlive its owner's erasure here. Readers get the region's answer.
                 self.store.delete(&record).await.map_err(unreadable)?;
             }
@@ -348,7 +357,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_file_that_does_not_fit_holds_up_no_small_one() {
+    async fn a_file_that_does_not_fit_holds_up_no_small_or_new_one() {
         let file = |owner, size| Queued {
             at_ms: 0,
             hash: [owner; 32],
@@ -359,10 +368,11 @@ mod tests {
         let held = |refusal| {
             let mut obstacles = Obstacles::default();
             obstacles.note(&file(1, 900), &refusal);
-            [file(1, 900), file(2, 900), file(1, 9)].map(|file| obstacles.hold(&file))
+            [(1, 900, true), (2, 900, true), (1, 9, true), (1, 900, false)]
+                .map(|(owner, size, lacked_room)| obstacles.hold(&file(owner, size), lacked_room))
         };
-        assert_eq!(held(Refusal::quota(1)), [true, false, false]);
-        assert_eq!(held(Refusal::disk_full()), [true, true, false]);
-        assert_eq!(held(Refusal::unavailable("")), [true; 3]);
+        assert_eq!(held(Refusal::quota(1)), [true, false, false, false]);
+        assert_eq!(held(Refusal::disk_full()), [true, true, false, false]);
+        assert_eq!(held(Refusal::unavailable("")), [true; 4]);
     }
 }

@@ -108,7 +108,7 @@ impl Client {
         lock(&self.inner.uploads.groups).get(group).is_some_and(|current| current.turn.try_lock().is_err())
     }
 
-    /// An upload breaks a moment before the client finds that it is offline.
+    /// An upload breaks a moment before the client finds that it is offline, or on another network.
     pub(super) fn forget_failed_uploads(&self) {
         lock(&self.inner.uploads.groups).values_mut().for_each(|current| current.failures = None);
     }
