@@ -8,6 +8,7 @@ use std::{
 
 use concordat_proto::ordering::v1::{BootstrapRequest, NodeAddress};
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 use crate::{
     cluster::bootstrap::{bootstrap, is_complete},
@@ -105,6 +106,7 @@ impl DevCluster {
 
 thread_local! {
     static SCRATCH: RefCell<Vec<TempDir>> = const { RefCell::new(Vec::new()) };
+    static RESERVED: RefCell<Vec<TcpSocket>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A folder for a test whose cluster is dropped, not stopped. It goes with the thread that asked for it, so after the test's runtime, which
@@ -114,6 +116,17 @@ pub fn scratch() -> io::Result<PathBuf> {
     let path = folder.path().to_owned();
     SCRATCH.with_borrow_mut(|kept| kept.push(folder));
     Ok(path)
+}
+
+/// An address that the kernel gives to nobody else while this thread lives, so that a stopped node can start again. Only Linux lets a node
+/// listen beside the socket that holds it.
+fn reserve_address() -> io::Result<String> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(([127, 0, 0, 1], 0).into())?;
+    let address = socket.local_addr()?.to_string();
+    RESERVED.with_borrow_mut(|reserved| reserved.push(socket));
+    Ok(address)
 }
 
 /// The configuration of a node below `dir`: on the ports that it had before, or on free ones.
@@ -129,7 +142,14 @@ pub fn local_config(dir: &Path, node_id: NodeId) -> Result<Config, DevError> {
             }
             Ok(config)
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(config),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            if cfg!(target_os = "linux") {
+                let reserve =
+                    || reserve_address().map_err(|source| DevError::Ports { path: path.clone(), source });
+                (config.listen, config.peer_listen) = (reserve()?, reserve()?);
+            }
+            Ok(config)
+        }
         Err(source) => Err(DevError::Ports { path, source }),
     }
 }
