@@ -164,6 +164,11 @@ impl App {
                 return Ok(None);
             }
         }
+        // Until its members are known, it may be a part of a conversation that is listed already.
+        let may_be_part = summary.peer.is_none() && direct::random_part(main.as_bytes()).is_some();
+        if may_be_part && head.status == GroupStatus::Joining && last_message.is_none() {
+            return Ok(None);
+        }
         Ok(Some(Conversation {
             group_id: main.to_string(),
             group_ids: parts.iter().map(ToString::to_string).collect(),

@@ -190,10 +190,18 @@ impl<'a> Timeline<'a> {
     }
 
     fn first_unread(&self) -> Result<Option<Message>, StoreError> {
-        let rows = &self.reader.rows;
-        let all =
-            rows.groups.iter().map(|group| unread::first(rows.db, group)).collect::<Result<Vec<_>, _>>()?;
-        Ok(all.into_iter().flatten().min_by_key(Message::merge_key))
+        let (rows, mut all) = (&self.reader.rows, Vec::new());
+        for group in &rows.groups {
+            let mut first = unread::first(rows.db, group, None)?;
+            // A message keeps its mark until its deletion is final.
+            while let Some(message) = &first
+                && self.reader.current(message)?.is_none()
+            {
+                first = unread::first(rows.db, group, Some(message))?;
+            }
+            all.extend(first);
+        }
+        Ok(all.into_iter().min_by_key(Message::merge_key))
     }
 
     fn is_trimmed(&self) -> Result<bool, StoreError> {

@@ -52,10 +52,15 @@ pub(crate) fn count(db: &Connection, group: &AnyGroupId, last: i64, now_ms: u64)
         .query_row(params![group.key(), MAX_UNREAD_COUNT, clamp(now_ms), last], |row| row.get(0))?)
 }
 
-/// The oldest unread message.
-pub(crate) fn first(db: &Connection, group: &AnyGroupId) -> Result<Option<Message>, StoreError> {
-    let which = "INDEXED BY unread_messages WHERE group_id = ?1 AND is_unread ORDER BY position, seq LIMIT 1";
-    Ok(rows::select(db, which, [group.key()])?.pop())
+/// The oldest unread message, or the next one after a message.
+pub(crate) fn first(
+    db: &Connection,
+    group: &AnyGroupId,
+    after: Option<&Message>,
+) -> Result<Option<Message>, StoreError> {
+    let (position, seq) = after.map_or((i64::MIN, i64::MIN), |message| message.order);
+    let which = "INDEXED BY unread_messages WHERE group_id = ?1 AND is_unread AND (position, seq) > (?2, ?3) ORDER BY position, seq LIMIT 1";
+    Ok(rows::select(db, which, params![group.key(), position, seq])?.pop())
 }
 
 /// The `limit` unread messages that have arrived last, the newest first.
@@ -205,7 +210,7 @@ pub(crate) fn apply(db: &Connection, positions: &[&Position]) -> Result<Vec<AnyG
 /// How far this device has read a group, and whether that may move without the user: when the log places a provisional message, or when
 /// the first unread one goes and read ones follow it.
 pub(crate) fn positions(db: &Connection, group: &AnyGroupId) -> Result<(Vec<Position>, bool), StoreError> {
-    let end = first(db, group)?.map_or((i64::MAX, i64::MAX), |unread| unread.order);
+    let end = first(db, group, None)?.map_or((i64::MAX, i64::MAX), |unread| unread.order);
     if let AnyGroupId::Dimls(_) = group {
         // A sender whose messages are all further back has been shared when those were read.
         let mut query = db.prepare_cached(

@@ -38,7 +38,21 @@ fn now_ms() -> u64 {
 fn every_device_shows_the_timeline_of_the_reference() {
     // A history takes many seconds, so the gate repeats two, and the nightly run draws new ones.
     let first = if std::env::var_os("WITHOUT_NIGHTLY_TESTS").is_some() { 1 } else { seed() };
-    let printed = simulate_seeds(SITES as u64, first, 2, async |service| {
+    compare_histories(first, 2);
+}
+
+#[test]
+fn the_first_unread_message_is_not_one_whose_deletion_is_queued() {
+    compare_histories(5, 1);
+}
+
+#[test]
+fn a_direct_conversation_is_listed_once_while_its_second_group_is_joined() {
+    compare_histories(17, 1);
+}
+
+fn compare_histories(first_seed: u64, count: u64) {
+    let printed = simulate_seeds(SITES as u64, first_seed, count, async |service| {
         let mut history = History::begin(service).await;
         for _ in 0..ROUNDS {
             for _ in 0..STEPS_PER_ROUND {
