@@ -10,6 +10,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use mls_gateway::{
+    files::FilesConfig,
     secured::{ClientArgs, Secured},
     server::Gateway,
 };
@@ -18,10 +19,11 @@ use service_kit::{
     net::tcp_network,
     tls::{TlsArgs, public_client, public_client_network},
 };
+use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 use tokio::{net::TcpStream, process::Command};
 use tokio_rustls::TlsConnector;
-use tonic::transport::Endpoint;
+use tonic::{body::Body, codegen::Service, transport::Endpoint};
 
 use crate::support::{create_request, fake::FakeCluster, gateway_with, member::Member, soon, until};
 
@@ -61,6 +63,7 @@ impl Site {
         let gateway = gateway_with(&cluster.addresses(), |parts| {
             (parts.incoming, parts.authenticator) = (incoming, secured.authenticator);
             parts.heartbeat = Duration::from_millis(300);
+            parts.files = Some(FilesConfig { folder: Some(path("attachments")), ..FilesConfig::default() });
         })
         .await;
         let token = format!("Bearer {}", folder.tokens().sign("ann", "concordat", 3600).unwrap());
@@ -127,11 +130,30 @@ impl Site {
         request
     }
 
+    fn channel(&self) -> Channel {
+        let endpoint = Endpoint::from_shared(format!("https://127.0.0.1:{}", self.port)).unwrap();
+        Channel::lazy(&endpoint, public_client_network(tcp_network(), Some(&self.ca())).unwrap())
+    }
+
+    /// A refusal, an upload and a download.
+    async fn attachments_work(&self) {
+        let file = Bytes::from(vec![7; 3_000_000]);
+        let path = format!("/attachments/{}", hex::encode(Sha256::digest(&file)));
+        let send = async |request: http::request::Builder, body: Bytes| {
+            let request = request.header("authorization", &self.token).header("content-length", body.len());
+            self.channel().call(request.body(Body::new(Full::new(body))).unwrap()).await.unwrap()
+        };
+        let refused = send(Request::put(&path), file.slice(1..)).await;
+        assert_eq!(refused.headers()["concordat-reason"], "HASH_MISMATCH");
+        let early = send(Request::put(&path).header("concordat-group", "no hex"), file.clone()).await;
+        assert_eq!(early.status(), 400, "a refusal that comes before the end of the upload");
+        assert_eq!(send(Request::put(&path), file.clone()).await.status(), 201);
+        assert!(send(Request::get(&path), Bytes::new()).await.collect().await.unwrap().to_bytes() == file);
+    }
+
     /// As the Rust client does: a call, a refusal, and a quiet stream.
     async fn grpc_works(&self) {
-        let endpoint = Endpoint::from_shared(format!("https://127.0.0.1:{}", self.port)).unwrap();
-        let network = public_client_network(tcp_network(), Some(&self.ca())).unwrap();
-        let mut calls = GatewayClient::new(Channel::lazy(&endpoint, network));
+        let mut calls = GatewayClient::new(self.channel());
         let create = create_request(Member::new("ann").create(b"group"));
         let refused = calls.create_group(create.clone()).await.unwrap_err();
         assert_eq!(refused.code(), tonic::Code::Unauthenticated, "{refused}");
@@ -199,11 +221,12 @@ async fn a_connection_survives_an_empty_data_frame_after_each_request() {
 }
 
 #[tokio::test]
-async fn calls_and_quiet_streams_pass_nginx() {
+async fn calls_files_and_quiet_streams_pass_nginx() {
     let site = Site::start().await;
     let Some(_nginx) = site.nginx(&site.documented("nginx")).await else { return };
     site.grpc_works().await;
     site.grpc_web_works(site.port).await;
+    site.attachments_work().await;
 }
 
 #[tokio::test]
@@ -212,10 +235,11 @@ async fn grpc_web_passes_a_plain_proxy_pass_of_nginx() {
     let server = site.documented("nginx").replace("grpc_", "proxy_").replace("grpcs:", "https:");
     let Some(_nginx) = site.nginx(&server).await else { return };
     site.grpc_web_works(site.port).await;
+    site.attachments_work().await;
 }
 
 #[tokio::test]
-async fn calls_and_quiet_streams_pass_haproxy() {
+async fn calls_files_and_quiet_streams_pass_haproxy() {
     let site = Site::start().await;
     // HAProxy has no timeouts of its own; these are Debian's.
     let defaults = "defaults\n timeout connect 5000\n timeout client 50000\n timeout server 50000\n";
@@ -223,4 +247,5 @@ async fn calls_and_quiet_streams_pass_haproxy() {
     let Some(_haproxy) = site.run("haproxy", &["-db", "-f"], &config).await else { return };
     site.grpc_works().await;
     site.grpc_web_works(site.port).await;
+    site.attachments_work().await;
 }
