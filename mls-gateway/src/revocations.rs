@@ -1,36 +1,31 @@
-//! Keeps a gateway's [`Restrictions`] up to date, and a copy of them on its disk for a start in a partition.
+//! Keeps a gateway's restrictions up to date, and a copy of them on its disk for a start in a partition.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use concordat_proto::ordering::v1::ReadRestrictionsResponse;
 use group_log::account::Restriction;
 use tokio::time::sleep;
 
 use crate::{
-    cluster::Reader,
     demls::Store,
-    identity::Restrictions,
+    directory::Directory,
     limits::{RESTRICTIONS_AT_START, RETRY_PAUSE_MAX},
 };
 
+/// How often a site's gateway without an uplink asks the others.
+const NEIGHBOURS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Never returns.
-pub(crate) async fn follow(restrictions: Arc<Restrictions>, reader: Arc<Reader>, store: Option<Arc<Store>>) {
+pub(crate) async fn follow(directory: Arc<Directory>, store: Option<Arc<Store>>) {
+    let restrictions = &directory.restrictions;
     // After a failed write the copy has a gap, so its number stays where it is.
     let mut is_copy_whole = true;
     loop {
-        let (after, is_loaded) = (restrictions.last(), restrictions.loaded.is_cancelled());
-        let reading = reader.restrictions(after, is_loaded);
-        tokio::pin!(reading);
+        let after = restrictions.last();
         let page = tokio::select! {
-            page = &mut reading => page,
-            () = sleep(RESTRICTIONS_AT_START), if !is_loaded => {
-                restrictions.loaded.cancel();
-                reading.await
-            }
-        };
-        let Ok(page) = page else {
-            restrictions.loaded.cancel();
-            sleep(RETRY_PAUSE_MAX).await;
-            continue;
+            biased;
+            page = from_node(&directory, after) => page,
+            page = from_neighbour(&directory, after), if directory.site.is_some() => page,
         };
         if page.last > after {
             let read = |bytes: &bytes::Bytes| {
@@ -53,6 +48,42 @@ pub(crate) async fn follow(restrictions: Arc<Restrictions>, reader: Arc<Reader>,
         }
         if !page.has_more {
             restrictions.loaded.cancel();
+        }
+    }
+}
+
+async fn from_node(directory: &Directory, after: u64) -> ReadRestrictionsResponse {
+    let loaded = &directory.restrictions.loaded;
+    loop {
+        let is_loaded = loaded.is_cancelled();
+        let reading = directory.cluster.reader.restrictions(after, is_loaded);
+        tokio::pin!(reading);
+        let page = tokio::select! {
+            page = &mut reading => page,
+            () = sleep(RESTRICTIONS_AT_START), if !is_loaded => {
+                loaded.cancel();
+                reading.await
+            }
+        };
+        if let Ok(page) = page {
+            return page;
+        }
+        loaded.cancel();
+        sleep(RETRY_PAUSE_MAX).await;
+    }
+}
+
+/// Returns once this gateway's uplink is down, and another gateway of its site has newer restrictions.
+async fn from_neighbour(directory: &Directory, after: u64) -> ReadRestrictionsResponse {
+    loop {
+        sleep(NEIGHBOURS_INTERVAL).await;
+        let Some(paths) = directory.paths.get().filter(|paths| !paths.is_line_up()) else { continue };
+        for neighbour in paths.relay.same_site() {
+            if let Ok(page) = paths.relay.fetch_restrictions(neighbour, after).await
+                && page.last > after
+            {
+                return page;
+            }
         }
     }
 }

@@ -254,11 +254,6 @@ impl Gateway {
             tasks.push(spawn(scrub(Arc::clone(store))));
             tasks.push(spawn(catalogue::store(Arc::clone(&cluster), Arc::clone(store))));
         }
-        tasks.push(spawn(revocations::follow(
-            Arc::clone(&restrictions),
-            Arc::clone(&cluster.reader),
-            store.clone(),
-        )));
         let gateways =
             parts.demls.as_ref().and_then(|demls| demls.network.clone()).unwrap_or(network.clone());
         let streams = match parts.dimls {
@@ -279,6 +274,7 @@ impl Gateway {
             paths: std::sync::OnceLock::new(),
             clock: Arc::clone(&parts.clock),
         });
+        tasks.push(spawn(revocations::follow(Arc::clone(&directory), store.clone())));
         let demls = match (parts.demls, store) {
             (Some(demls), Some(store)) => {
                 let (bound, cluster_id) =

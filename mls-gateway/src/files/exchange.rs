@@ -7,15 +7,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use concordat_proto::files::v1::{
-    Announce, FileState, Find, ForwardRequest, ForwardResponse, ReadPart, ServeRequest, StoreRequest,
-    StoreResponse, WritePart, store_request::Request,
+use concordat_proto::{
+    files::v1::{
+        ForwardRequest, ForwardResponse, ReadPart, ServeRequest, StoreRequest, StoreResponse, WritePart,
+        store_request::Request,
+    },
+    relay::v1::ForwardFileRequest,
 };
-use futures::{
-    StreamExt,
-    future::{join_all, ready, try_join_all},
-    stream,
-};
+use futures::{StreamExt, future::ready, stream};
 use group_log::fork::GatewayId;
 use parking_lot::Mutex;
 use tokio::{
@@ -27,17 +26,15 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 
 use super::{
-    Files, Hash, PART_BYTES_MAX,
-    record::{EXPECTED, Record, key, wire_hash},
+    Files, PART_BYTES_MAX,
+    record::{Record, wire_hash},
     refusal::Refusal,
-    site::Site,
-    store::{State, Store},
+    store::Store,
 };
 use crate::cluster::FilesClient;
 
-pub(super) const ANNOUNCED_MAX: usize = 64;
 /// Longer than a node waits for a store.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(70);
+pub(crate) const FORWARD_TIMEOUT: Duration = Duration::from_secs(70);
 const NODES_TRIED: usize = 3;
 const OFFER_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a node has turned out to be too old.
@@ -72,36 +69,55 @@ impl Lanes {
     }
 }
 
-fn silent() -> Refusal {
+pub(super) fn silent() -> Refusal {
     Refusal::unavailable("another gateway, which stores files, does not respond")
 }
 
-/// The most definite of several answers to `Find`.
-fn best(
-    hash: &Hash,
-    answers: impl Iterator<Item = (Peer, StoreResponse)>,
-) -> Result<State<(Peer, Record)>, Refusal> {
-    let Some((peer, answer)) = answers.max_by_key(|(_, answer)| answer.state()) else {
-        return Ok(State::Unknown);
-    };
-    Ok(match answer.state() {
-        FileState::Unspecified => State::Unknown,
-        FileState::Pending => State::Pending,
-        FileState::Deleted => State::Deleted,
-        FileState::Stored => State::Stored((peer, Record { hash: *hash, ..Record::from_wire(answer.file)? })),
-    })
-}
-
 impl Files {
-    async fn forward(
+    pub(super) async fn forward(
         &self,
         store: Bytes,
         region: String,
         request: Request,
     ) -> Result<ForwardResponse, Refusal> {
-        let is_for_all = store.is_empty() && region.is_empty();
         let request = Some(StoreRequest { request: Some(request) });
         let forward = ForwardRequest { caller: self.id.clone(), store, region, request };
+        let Some(site) = self.site.as_ref().filter(|site| site.uses_neighbours_uplink()) else {
+            return self.forward_to_node(forward).await;
+        };
+        let mut failure = silent();
+        for neighbour in site.relay().with_uplink() {
+            let request = ForwardFileRequest { request: Some(forward.clone()) };
+            let status = match site.relay().forward_file(neighbour, request).await {
+                Ok(answer) => return answer.response.ok_or_else(silent),
+                Err(status) => status,
+            };
+            let cause = if status.code() == Code::Unimplemented { "upgrade it" } else { status.message() };
+            failure = Refusal::unavailable(format_args!(
+                "the gateway with the uplink has not passed the request on: {cause}"
+            ));
+        }
+        Err(failure)
+    }
+
+    /// A neighbour's parts wait for this gateway's messages, as its own do.
+    pub(crate) async fn forward_for_neighbour(
+        &self,
+        forward: ForwardRequest,
+    ) -> Result<ForwardResponse, Status> {
+        let has_data = match forward.request.as_ref().and_then(|request| request.request.as_ref()) {
+            Some(Request::Write(part)) => !part.data.is_empty(),
+            other => matches!(other, Some(Request::Read(_))),
+        };
+        if let Some(site) = self.site.as_ref().filter(|_| has_data) {
+            let turn = timeout(FORWARD_TIMEOUT, site.neighbours_turn()).await;
+            turn.map_err(|_| Status::unavailable("messages occupy the uplink"))?;
+        }
+        self.forward_to_node(forward).await.map_err(|_| Status::unavailable("no node has answered"))
+    }
+
+    async fn forward_to_node(&self, forward: ForwardRequest) -> Result<ForwardResponse, Refusal> {
+        let is_for_all = forward.store.is_empty() && forward.region.is_empty();
         let trying = async {
             let mut last = Err(Refusal::unavailable("no node is reachable"));
             for (_, mut node) in self.delivery.cluster.file_exchanges().into_iter().take(NODES_TRIED) {
@@ -142,40 +158,6 @@ impl Files {
         };
         let mut answer = answer.ok_or_else(silent)?;
         answer.refusal.take().map_or(Ok(answer), |refusal| Err(Refusal(refusal)))
-    }
-
-    fn find(&self, hash: &Hash, before_ms: Option<u64>) -> Request {
-        let searched = self.store.as_ref().map(|store| store.bucket_id.clone()).unwrap_or_default();
-        let can_fetch = self.site.as_ref().is_some_and(Site::is_line_up);
-        Request::Find(Find { hash: hash.to_vec().into(), searched, before_ms, can_fetch })
-    }
-
-    /// Asks every other store but those of sites. A file is unknown only if all have answered.
-    pub(super) async fn search_cluster(
-        &self,
-        hash: &Hash,
-        before_ms: Option<u64>,
-    ) -> Result<State<(Peer, Record)>, Refusal> {
-        let all = self.forward(Bytes::new(), String::new(), self.find(hash, before_ms)).await?;
-        let is_incomplete = all.is_incomplete || all.responses.iter().any(|answer| answer.refusal.is_some());
-        match best(hash, all.responses.into_iter().map(|answer| (Peer::Store(answer.store.clone()), answer)))?
-        {
-            State::Unknown if is_incomplete => Err(silent()),
-            state => Ok(state),
-        }
-    }
-
-    /// Asks the other stores that can be reached without a site's uplink.
-    pub(super) async fn search_nearby(
-        &self,
-        hash: &Hash,
-        before_ms: Option<u64>,
-    ) -> Result<State<(Peer, Record)>, Refusal> {
-        let Some(site) = &self.site else { return self.search_cluster(hash, before_ms).await };
-        let answers = site.relay().same_site().into_iter().map(Peer::Neighbour).map(|peer| async move {
-            self.ask(&peer, self.find(hash, before_ms)).await.ok().map(|answer| (peer, answer))
-        });
-        best(hash, join_all(answers).await.into_iter().flatten())
     }
 
     /// Returns `length` bytes, or the rest of the file.
@@ -222,19 +204,7 @@ impl Files {
     async fn perform(&self, store: &Store, request: Request) -> Result<StoreResponse, Refusal> {
         let mut answer = StoreResponse::default();
         match request {
-            Request::Find(Find { searched, .. }) if !searched.is_empty() && searched == store.bucket_id => {}
-            Request::Find(Find { hash, before_ms, can_fetch, .. }) => {
-                let hash = wire_hash(&hash)?;
-                // Read first, so that a fetch that ends meanwhile shows in one of the two.
-                let is_fetching = self.site.as_ref().is_some_and(|site| site.is_fetching(&hash, can_fetch));
-                let (state, file) = match store.state_before(&hash, before_ms).await? {
-                    State::Unknown if !is_fetching => (FileState::Unspecified, None),
-                    State::Unknown | State::Pending => (FileState::Pending, None),
-                    State::Deleted => (FileState::Deleted, None),
-                    State::Stored(record) => (FileState::Stored, Some(record.to_wire())),
-                };
-                (answer.state, answer.file) = (state.into(), file);
-            }
+            Request::Find(find) => return self.answer_find(store, find).await,
             Request::Read(ReadPart { hash, offset, length }) => {
                 let record = store.state(&wire_hash(&hash)?).await?.stored()?;
                 answer.data = store.read_part(&record, offset, PART_BYTES_MAX.min(length as usize)).await?;
@@ -243,12 +213,7 @@ impl Files {
                 return Err(Refusal::malformed("a site stores no files for other gateways"));
             }
             Request::Write(part) => return self.receive(store, part).await,
-            Request::Announce(Announce { hashes }) => {
-                let keys =
-                    hashes.iter().take(ANNOUNCED_MAX).map(|hash| Ok(key(EXPECTED, &wire_hash::<32>(hash)?)));
-                let keys = keys.collect::<Result<Vec<_>, Refusal>>()?;
-                try_join_all(keys.iter().map(|key| store.backend.mark(key))).await?;
-            }
+            Request::Announce(announce) => answer.ignored = self.note_announced(store, announce).await?,
         }
         Ok(answer)
     }

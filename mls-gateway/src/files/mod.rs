@@ -1,11 +1,12 @@
 //! Attachments: encrypted files that clients upload and download by their SHA-256.
 //!
 //! Invariants: a file can be read only after all of it has matched its hash. Once a store has it, no later upload changes its
-//! owner or its expiry (`ownership`). Only its region and sites write it to a disk. No message waits for a file.
+//! owner (`ownership`), and only that owner its expiry (`renewal`). Only its region and sites write it to a disk. No message waits for a file.
 //!
 //! `http` authenticates, and `transfer` decides where a file goes or comes from. `store` keeps files in a `folder` or a `bucket`, `exchange`
-//! reaches the stores of other gateways, and `site` moves files over an uplink.
+//! reaches the stores of other gateways, `search` finds a file in them, and `site` moves files over an uplink.
 
+mod announced;
 mod backend;
 mod bucket;
 mod exchange;
@@ -16,6 +17,8 @@ mod ownership;
 mod parts;
 mod record;
 mod refusal;
+mod renewal;
+mod search;
 mod site;
 mod spool;
 mod store;
@@ -31,6 +34,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub use self::bucket::BucketConfig;
 pub(crate) use self::{
+    exchange::FORWARD_TIMEOUT,
     http::{FilesLayer, GROUP_KEY, REASON_KEY},
     site::Backlog,
 };

@@ -3,7 +3,7 @@
 //! Every member who has downloaded a file can upload it again. An upload is ignored if a region had stored the file by then. Otherwise nobody
 //! can tell which is the original, as on the two sides of a cut uplink. Both count, and the file stays as long as one of them.
 
-use std::{io, time::Duration};
+use std::time::Duration;
 
 use concordat_proto::files::v1::{StoreResponse, WritePart};
 use tokio::time::timeout;
@@ -13,11 +13,14 @@ use super::{
     parts::Source,
     record::Record,
     refusal::Refusal,
+    search::Purpose,
     store::{State, Store},
 };
 
 /// How long an upload waits for the other stores. A stalled region must not stop uploads elsewhere.
 const SEARCH_WAIT: Duration = Duration::from_secs(1);
+/// Longer, because the client would have to send the file again.
+const RENEWAL_WAIT: Duration = Duration::from_secs(10);
 
 /// When a site accepted a file, by this gateway's clock. A time that is too late would lose the file, and a slow clock looks like a slow
 /// uplink. So only a clock that is ahead is corrected.
@@ -26,24 +29,27 @@ fn by_own_clock(accepted_ms: u64, site_now_ms: u64, now_ms: u64) -> u64 {
 }
 
 impl Files {
-    pub(super) async fn own_state(&self, hash: &Hash, before_ms: Option<u64>) -> io::Result<State> {
-        match &self.store {
-            Some(store) => store.state_before(hash, before_ms).await,
-            None => Ok(State::Unknown),
-        }
-    }
-
     /// A file's record, if this store has it or one that answers in time. Fails if it was deleted, because another upload would keep it alive.
-    pub(super) async fn known(&self, hash: &Hash, before_ms: Option<u64>) -> Result<Option<Record>, Refusal> {
-        let (own, other) = tokio::join!(
-            self.own_state(hash, before_ms),
-            timeout(SEARCH_WAIT, self.search_nearby(hash, before_ms))
-        );
+    pub(super) async fn known(&self, hash: &Hash, upload: Purpose) -> Result<Option<Record>, Refusal> {
+        let has_no_body = matches!(upload, Purpose::Upload { renewal: Some(Record { size: 0, .. }), .. });
+        let wait = if has_no_body { RENEWAL_WAIT } else { SEARCH_WAIT };
+        let (own, other) =
+            tokio::join!(self.own_state(hash, upload), timeout(wait, self.search_nearby(hash, upload)));
         match (own?, other) {
             (State::Stored(record), _) | (_, Ok(Ok(State::Stored((_, record))))) => Ok(Some(record)),
             (State::Deleted, _) | (_, Ok(Ok(State::Deleted))) => Err(Refusal::deleted()),
             _ => Ok(None),
         }
+    }
+
+    /// Like [`known`](Self::known), at the time when a site accepted this upload.
+    pub(super) async fn known_before(
+        &self,
+        sent: &Record,
+        site_now_ms: u64,
+    ) -> Result<Option<Record>, Refusal> {
+        let accepted_ms = by_own_clock(sent.stored_ms, site_now_ms, self.delivery.clock.now_ms());
+        self.known(&sent.hash, Purpose::Upload { before_ms: Some(accepted_ms), renewal: Some(*sent) }).await
     }
 
     /// Takes a part of an upload from another gateway.
@@ -52,17 +58,21 @@ impl Files {
         let WritePart { file, offset, data, site_now_ms } = part;
         let (sent, now_ms) = (Record::from_wire(file)?, store.clock.now_ms());
         let record = Record { stored_ms: now_ms, ..sent };
-        let Some(accepted_ms) = site_now_ms.map(|site_ms| by_own_clock(sent.stored_ms, site_ms, now_ms))
-        else {
+        let Some(site_now_ms) = site_now_ms else {
             // The sender has searched already.
             return self.parts.write(store, &record, Source::Gateway, offset, data).await.map(answer);
         };
-        if data.is_empty()
-            && let Some(original) = self.known(&record.hash, Some(accepted_ms)).await?
-        {
-            return Ok(StoreResponse { file: Some(original.to_wire()), ..answer(record.size) });
+        let earlier = if data.is_empty() { self.known_before(&sent, site_now_ms).await } else { Ok(None) };
+        let taken = match earlier {
+            Ok(None) => self.parts.write(store, &record, Source::Site, offset, data).await.map(answer),
+            Ok(Some(own)) if own.has_owner_of(&sent) => Ok(answer(record.size)),
+            Ok(Some(original)) => Ok(StoreResponse { file: Some(original.to_wire()), ..answer(record.size) }),
+            Err(refusal) => Err(refusal),
+        };
+        if taken.as_ref().map_or_else(Refusal::is_deleted, |taken| taken.received >= record.size) {
+            store.end_announcement(&record).await?;
         }
-        self.parts.write(store, &record, Source::Site, offset, data).await.map(answer)
+        taken
     }
 }
 

@@ -74,6 +74,7 @@ impl Parts {
         if store.is_over(record) {
             *room = None;
             store.local.delete(&name).await?;
+            // This is how an older site withdraws its announcement.
             if source == Source::Site {
                 store.backend.delete(&key(EXPECTED, &record.hash)).await?;
             }
@@ -101,9 +102,9 @@ impl Parts {
         Ok(record.size)
     }
 
-    /// Deletes what has arrived of a file, and gives its room back.
-    pub(super) async fn discard(&self, store: &Store, record: &Record, source: Source) -> io::Result<()> {
-        self.delete(store, &name_of(record, source)).await
+    /// Deletes what this site has fetched of a file, and gives its room back.
+    pub(super) async fn discard(&self, store: &Store, record: &Record) -> io::Result<()> {
+        self.delete(store, &name_of(record, Source::Cluster)).await
     }
 
     async fn delete(&self, store: &Store, name: &str) -> io::Result<()> {

@@ -12,11 +12,15 @@ use super::{FILE_BYTES_MAX, Hash, refusal::Refusal};
 pub(super) const FILES: &str = "files";
 /// An empty object for each file, whose name is its record. One listing finds a person's files.
 pub(super) const OWNERS: &str = "owners";
-/// For a file with several owners, an empty object for each that its header does not name.
+/// An empty object for each upload that the header of its file may not name.
 pub(super) const SHARED: &str = "shared";
 /// For each file that was deleted the time at which it was stored, so that nobody uploads it again.
 pub(super) const DELETED: &str = "deleted";
-/// An empty object for each file that a site has announced.
+/// An empty object for each upload that has expired, so that its owner can repeat it.
+pub(super) const EXPIRED: &str = "expired";
+/// An empty object for each upload that a site has announced and not yet sent.
+pub(super) const ANNOUNCED: &str = "announced";
+/// An empty object for each file that an older site has announced, without its owner.
 pub(super) const EXPECTED: &str = "expected";
 
 /// Ends with the format's version.
@@ -95,11 +99,21 @@ impl Record {
         })
     }
 
-    pub(super) fn shared_key(&self) -> String {
-        format!("{}/{}", key(SHARED, &self.hash), self.owner_key().replace('/', "."))
+    pub(super) fn has_owner_of(&self, other: &Self) -> bool {
+        (self.owner, self.incarnation) == (other.owner, other.incarnation)
     }
 
-    pub(super) fn from_shared_key(key: &str) -> Option<Self> {
+    /// The same for all of one account's uploads of a file.
+    pub(super) fn expired_key(&self) -> String {
+        Self { size: 0, stored_ms: 0, ..*self }.key_in(EXPIRED)
+    }
+
+    /// A name that is listed by the file's hash.
+    pub(super) fn key_in(&self, prefix: &str) -> String {
+        format!("{}/{}", key(prefix, &self.hash), self.owner_key().replace('/', "."))
+    }
+
+    pub(super) fn from_key_in(key: &str) -> Option<Self> {
         Self::from_owner_key(key.rsplit('/').next()?)
     }
 

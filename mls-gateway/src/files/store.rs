@@ -44,6 +44,8 @@ pub(super) enum State<T = Record> {
     Unknown,
     Pending,
     Deleted,
+    /// Pending, even if another upload of it was deleted.
+    Crossing,
     Stored(T),
 }
 
@@ -51,7 +53,7 @@ impl<T> State<T> {
     pub(super) fn stored(self) -> Result<T, Refusal> {
         match self {
             Self::Unknown => Err(Refusal::not_found()),
-            Self::Pending => Err(Refusal::pending()),
+            Self::Pending | Self::Crossing => Err(Refusal::pending()),
             Self::Deleted => Err(Refusal::deleted()),
             Self::Stored(found) => Ok(found),
         }
@@ -134,9 +136,13 @@ impl Store {
         Duration::from_millis(self.clock.now_ms().saturating_sub(since_ms))
     }
 
+    pub(super) fn is_erased(&self, record: &Record) -> bool {
+        self.restrictions.incarnation(&record.owner) > record.incarnation
+    }
+
     /// Whether a file has expired or its owner was erased. It cannot be read from then on, whenever it is swept.
     pub(super) fn is_over(&self, record: &Record) -> bool {
-        self.restrictions.incarnation(&record.owner) > record.incarnation
+        self.is_erased(record)
             || (self.age(record.stored_ms) >= self.lifetime && !self.unsent.lock().contains(&record.hash))
     }
 
@@ -150,17 +156,25 @@ impl Store {
         header.map(|header| Record::from_header(*hash, &header)).transpose()
     }
 
-    /// The uploads of a file besides the one in its header.
+    /// The uploads of a file besides the one in its header, and in a bucket that one too.
     pub(super) async fn further_uploads(&self, hash: &Hash) -> io::Result<Vec<Record>> {
-        let listed: Vec<_> = self.backend.list(&key(SHARED, hash)).try_collect().await?;
-        Ok(listed.iter().filter_map(|listed| Record::from_shared_key(&listed.key)).collect())
+        self.uploads_in(SHARED, hash).await
     }
 
-    /// Whether the store has this file from the same person.
+    pub(super) async fn uploads_in(&self, prefix: &str, hash: &Hash) -> io::Result<Vec<Record>> {
+        let listed: Vec<_> = self.backend.list(&key(prefix, hash)).try_collect().await?;
+        Ok(listed.iter().filter_map(|listed| Record::from_key_in(&listed.key)).collect())
+    }
+
+    /// The uploads of a stored file from the same account, also those that are over.
+    pub(super) async fn uploads_by_owner(&self, record: &Record) -> io::Result<Vec<Record>> {
+        let Some(first) = self.record(&record.hash).await? else { return Ok(Vec::new()) };
+        let further = self.further_uploads(&record.hash).await?.into_iter().filter(|other| *other != first);
+        Ok(further.chain([first]).filter(|other| other.has_owner_of(record)).collect())
+    }
+
     pub(super) async fn has_from_owner(&self, record: &Record) -> io::Result<bool> {
-        let Some(first) = self.record(&record.hash).await? else { return Ok(false) };
-        let further = self.further_uploads(&record.hash).await?;
-        Ok(further.iter().chain([&first]).any(|other| other.owner == record.owner && !self.is_over(other)))
+        Ok(self.uploads_by_owner(record).await?.iter().any(|own| !self.is_over(own)))
     }
 
     /// When a file arrived here, also if it has been deleted since.
@@ -286,7 +300,7 @@ impl Store {
         if self.record(&record.hash).await?.is_some() {
             if !self.is_site && !self.has_from_owner(record).await? {
                 self.backend.mark(&record.owner_key()).await?;
-                self.backend.mark(&record.shared_key()).await?;
+                self.backend.mark(&record.key_in(SHARED)).await?;
                 room.is_stored = true;
             }
             return Ok(());
@@ -295,11 +309,16 @@ impl Store {
         blocking(move || File::options().write(true).open(path)?.write_all_at(&header, 0)).await?;
         // First, so that no crash leaves a file that the sweep does not find.
         self.backend.mark(&record.owner_key()).await?;
+        // Another gateway may be writing the same file to a bucket, and the last header stays.
+        if !self.bucket_id.is_empty() {
+            self.backend.mark(&record.key_in(SHARED)).await?;
+        }
         let put = self.backend.put(&key(FILES, &record.hash), &spooled, HEADER_BYTES + record.size).await;
         tokio::task::spawn_blocking(move || drop(spooled));
         // After a timeout the file may still appear.
         if put.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut)
             && matches!(self.record(&record.hash).await, Ok(None))
+            && self.backend.delete(&record.key_in(SHARED)).await.is_ok()
         {
             _ = self.backend.delete(&record.owner_key()).await;
         }

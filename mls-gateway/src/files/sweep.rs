@@ -10,7 +10,7 @@ use futures::TryStreamExt;
 use tokio::time::sleep;
 
 use super::{
-    record::{DELETED, EXPECTED, FILES, OWNERS, Record, key},
+    record::{ANNOUNCED, DELETED, EXPECTED, EXPIRED, FILES, OWNERS, Record, SHARED, key, parse_hash},
     store::Store,
 };
 
@@ -49,6 +49,11 @@ impl Store {
                     tracing::warn!(%error, "cannot delete the attachments of an erased person yet");
                 }
             }
+            if handled != erased
+                && let Err(error) = self.sweep_marks(ANNOUNCED).await
+            {
+                tracing::warn!(%error, "cannot delete the announced attachments of an erased person yet");
+            }
             handled = erased;
             sleep(INTERVAL_MIN).await;
             self.restrictions.reached(last + 1).await;
@@ -62,17 +67,19 @@ impl Store {
             self.counted.cancel();
         }
         self.ledger.recount(None, self.sweep(OWNERS)).await?;
-        for prefix in [DELETED, EXPECTED] {
-            let mut listing = self.backend.list(prefix);
-            while let Some(listed) = listing.try_next().await? {
-                let is_ours = listed
-                    .key
-                    .split_once('/')
-                    .and_then(|(_, hash)| super::record::parse_hash::<32>(hash))
-                    .is_some();
-                if is_ours && self.age(listed.modified_ms) > self.lifetime.max(REMEMBERED_MIN) {
-                    self.backend.delete(&listed.key).await?;
-                }
+        for prefix in [DELETED, EXPIRED, EXPECTED, ANNOUNCED] {
+            self.sweep_marks(prefix).await?;
+        }
+        Ok(())
+    }
+
+    async fn sweep_marks(&self, prefix: &str) -> io::Result<()> {
+        let mut listing = self.backend.list(prefix);
+        while let Some(listed) = listing.try_next().await? {
+            let is_ours = listed.key.split('/').nth(1).and_then(parse_hash::<32>).is_some();
+            let is_erased = Record::from_key_in(&listed.key).is_some_and(|upload| self.is_erased(&upload));
+            if is_ours && (is_erased || self.age(listed.modified_ms) > self.lifetime.max(REMEMBERED_MIN)) {
+                self.backend.delete(&listed.key).await?;
             }
         }
         Ok(())
@@ -141,9 +148,13 @@ impl Store {
                 self.delete_file(&first).await?;
             }
             self.ledger.release(record.cost());
+            // After the file, which makes room on a full disk.
+            if !self.is_site && !self.is_erased(record) {
+                self.backend.mark(&record.expired_key()).await?;
+            }
         }
         if further.contains(record) {
-            self.backend.delete(&record.shared_key()).await?;
+            self.backend.delete(&record.key_in(SHARED)).await?;
         }
         self.backend.delete(&record.owner_key()).await
     }

@@ -7,19 +7,25 @@ use futures::{StreamExt, stream};
 use group_log::account::Digest;
 
 use super::{
-    Chunks, Files, Hash, PART_BYTES_MAX, exchange::Peer, record::Record, refusal::Refusal, spool::Upload,
-    store::State,
+    Chunks, Files, Hash, PART_BYTES_MAX, exchange::Peer, record::Record, refusal::Refusal, search::Purpose,
+    spool::Upload, store::State,
 };
 
 impl Files {
-    /// Returns once the file is durable in `region`, or at this site. The result says whether it is new.
+    /// Returns once the file is durable in `region`, or at this site. The result says whether it is new. A renewal needs no body.
     pub(super) async fn upload(
         &self,
         mut record: Record,
         region: String,
         body: &mut Upload,
+        is_renewal: bool,
     ) -> Result<bool, Refusal> {
-        if self.known(&record.hash, None).await?.is_some() {
+        let purpose = Purpose::Upload { before_ms: None, renewal: is_renewal.then_some(record) };
+        let known = self.known(&record.hash, purpose).await?;
+        if is_renewal && record.size == 0 {
+            return known.map(|_| false).ok_or_else(Refusal::not_found);
+        }
+        if known.is_some() {
             return body.verify_into(&record.hash, io::sink()).await.map(|_| false);
         }
         let is_here = self.site.is_some() || region == self.delivery.cluster.region;
@@ -69,20 +75,21 @@ impl Files {
         hash: &Hash,
         reader: &Digest,
     ) -> Result<(u64, Chunks), Refusal> {
-        let mut own = self.own_state(hash, None).await;
+        let mut own = self.own_state(hash, Purpose::Read).await;
         if !matches!(own, Ok(State::Stored(_))) {
-            match (self.search_nearby(hash, None).await, &self.site) {
+            match (self.search_nearby(hash, Purpose::Read).await, &self.site) {
                 (Ok(State::Stored((peer, record))), _) => {
                     return Ok((record.size, self.stream_from(peer, record)));
                 }
+                (Ok(State::Crossing), _) => return Err(Refusal::pending()),
                 // Only after the search, because what this store has deleted may have been a second upload.
-                _ if matches!(own, Ok(State::Deleted)) => {}
+                _ if matches!(own, Ok(State::Deleted | State::Crossing)) => {}
                 (Ok(State::Pending), _) => return Err(Refusal::pending()),
                 (Ok(State::Deleted), _) => return Err(Refusal::deleted()),
                 (_, Some(site)) if own.is_ok() => {
                     site.want(hash, reader).await?;
                     own = self
-                        .own_state(hash, None)
+                        .own_state(hash, Purpose::Read)
                         .await
                         .map(|state| if state == State::Unknown { State::Pending } else { state });
                 }

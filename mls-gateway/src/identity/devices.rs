@@ -32,7 +32,8 @@ const SECRET_BYTES: std::ops::RangeInclusive<usize> = 32..=128;
 
 /// The accounts in which a device was revoked, all of them: so no call waits for the cluster, and none is let in for lack of it.
 pub(crate) struct Restrictions {
-    by_person: RwLock<HashMap<Digest, Restriction>>,
+    /// Each with the last number of the page that it came in.
+    by_person: RwLock<HashMap<Digest, (Restriction, u64)>>,
     /// Accounts as a site or an operator has changed them here, while that is ahead of the directory.
     local: RwLock<HashMap<Digest, LocalRestriction>>,
     /// Rises with every change.
@@ -82,13 +83,23 @@ impl Restrictions {
     pub(crate) fn extend(&self, newer: Vec<Restriction>, last: u64) {
         for restriction in newer {
             let person = restriction.person;
-            self.by_person.write().insert(person, restriction);
+            self.by_person.write().insert(person, (restriction, last));
             self.changed[usize::from(person[0])].send_replace(());
         }
         self.last.fetch_max(last, Ordering::Release);
         self.local.write().retain(|_, local| local.until > last);
         self.version.fetch_add(1, Ordering::Release);
         self.advanced.send_replace(());
+    }
+
+    /// What a gateway may lack that has those up to the number `after`, encoded, and the number up to which it then has them.
+    pub(crate) fn since(&self, after: u64) -> (Vec<bytes::Bytes>, u64) {
+        let last = self.last();
+        if last <= after {
+            return (Vec::new(), last);
+        }
+        let all = self.by_person.read();
+        (all.values().filter(|(_, number)| *number > after).map(|(of, _)| of.encode().into()).collect(), last)
     }
 
     /// Sets or ends what the site knows of a person's account.
@@ -152,19 +163,19 @@ impl Restrictions {
 
     /// Looks at the restriction that the directory has sent for this client's person, if there is one.
     pub(crate) fn of_directory<T>(&self, client: &[u8], look: impl FnOnce(&Restriction) -> T) -> Option<T> {
-        find(&self.by_person, client, look)
+        find(&self.by_person, client, |(restriction, _)| look(restriction))
     }
 
     /// A number that rises whenever this person's account is erased.
     pub(crate) fn incarnation(&self, person: &Digest) -> u64 {
-        self.by_person.read().get(person).map_or(0, Restriction::incarnation)
+        self.by_person.read().get(person).map_or(0, |(of, _)| of.incarnation())
     }
 
     /// The incarnation of everybody who was ever erased.
     pub(crate) fn erased(&self) -> HashMap<Digest, u64> {
         let all = self.by_person.read();
         all.values()
-            .map(|of| (of.person, of.incarnation()))
+            .map(|(of, _)| (of.person, of.incarnation()))
             .filter(|(_, incarnation)| *incarnation > 0)
             .collect()
     }

@@ -19,7 +19,8 @@ use concordat_proto::{
     files::v1::{StoreRequest, StoreResponse},
     log::v1 as log,
     ordering::v1::{
-        CheckSignatureKeysRequest, CheckSignatureKeysResponse, KeyVerdict, Outcome, SignatureKey,
+        CheckSignatureKeysRequest, CheckSignatureKeysResponse, KeyVerdict, Outcome, ReadRestrictionsResponse,
+        SignatureKey,
     },
     relay::v1::{self as pb, relay_client::RelayClient, sequence_response},
 };
@@ -153,6 +154,46 @@ impl Relay {
         request: StoreRequest,
     ) -> Result<StoreResponse, Status> {
         within(RELAY_FORWARD_TIMEOUT, self.neighbour(Some(of))?.ask_store(self.signed(request))).await
+    }
+
+    /// The other gateways of this site whose own uplinks are up.
+    pub(crate) fn with_uplink(&self) -> Vec<GatewayId> {
+        let state = self.state.lock();
+        let routes = state.reach.routes();
+        let has_uplink = |id: &GatewayId| routes.get(id).is_some_and(|route| !route.quorum.is_empty());
+        state.same_site.iter().copied().filter(has_uplink).collect()
+    }
+
+    /// Has one of them pass a request about an attachment on to a node.
+    pub(crate) async fn forward_file(
+        &self,
+        through: GatewayId,
+        request: pb::ForwardFileRequest,
+    ) -> Result<pb::ForwardFileResponse, Status> {
+        within(
+            crate::files::FORWARD_TIMEOUT,
+            self.neighbour(Some(through))?.forward_file(self.signed(request)),
+        )
+        .await
+    }
+
+    /// The restrictions after a number that another gateway of this site has, as one page.
+    pub(crate) async fn fetch_restrictions(
+        &self,
+        from: GatewayId,
+        after: u64,
+    ) -> Result<ReadRestrictionsResponse, Status> {
+        let reading = async {
+            let request = self.signed(pb::FetchRestrictionsRequest { after });
+            let mut parts = self.neighbour(Some(from))?.fetch_restrictions(request).await?.into_inner();
+            let mut page = ReadRestrictionsResponse::default();
+            while let Some(part) = parts.message().await? {
+                page.restrictions.extend(part.restrictions);
+                page.last = part.last;
+            }
+            Ok(tonic::Response::new(page))
+        };
+        within(RELAY_FORWARD_TIMEOUT, reading).await
     }
 
     /// Asks a gateway, through others if need be, to sequence an entry.

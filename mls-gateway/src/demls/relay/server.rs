@@ -14,7 +14,7 @@ use concordat_proto::{
         sequence_response,
     },
 };
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, stream};
 use group_log::{
     GroupId,
     fork::{BranchEntry, GatewayId},
@@ -109,6 +109,18 @@ impl RelayApi {
         self.relay.check(request.metadata())
     }
 
+    /// This gateway's site, if the caller belongs to it.
+    fn common_site<T>(&self, request: &Request<T>) -> Result<&SiteDirectory, Status> {
+        let from = self.check(request).inspect_err(refused)?;
+        let site = self.site.as_deref().filter(|_| self.relay.same_site().contains(&from));
+        Ok(site.ok_or(GatewayError::NotYours("only a linked gateway of the same site can ask this"))?)
+    }
+
+    fn files_for<T>(&self, request: &Request<T>) -> Result<Arc<crate::files::Files>, Status> {
+        self.common_site(request)?;
+        Ok(self.relay.files().ok_or(GatewayError::NotYours("attachments are disabled at this gateway"))?)
+    }
+
     async fn sequence_here(
         &self,
         request: pb::SequenceRequest,
@@ -179,6 +191,7 @@ type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[tonic::async_trait]
 impl RelayService for RelayApi {
     type LinkStream = Answers<pb::LinkMessage>;
+    type FetchRestrictionsStream = Answers<pb::FetchRestrictionsResponse>;
 
     async fn link(&self, request: Request<pb::LinkRequest>) -> Result<Response<Self::LinkStream>, Status> {
         let hello = request.into_inner().hello.unwrap_or_default();
@@ -291,12 +304,33 @@ impl RelayService for RelayApi {
     }
 
     async fn ask_store(&self, request: Request<StoreRequest>) -> Result<Response<StoreResponse>, Status> {
-        let from = self.check(&request).inspect_err(refused)?;
-        let files = self.relay.files().filter(|_| self.relay.same_site().contains(&from));
-        let files = files.ok_or(GatewayError::NotYours(
-            "only linked gateways of the same site share attachments over the relay",
-        ))?;
-        Ok(Response::new(files.answer(request.into_inner()).await))
+        Ok(Response::new(self.files_for(&request)?.answer(request.into_inner()).await))
+    }
+
+    async fn forward_file(
+        &self,
+        request: Request<pb::ForwardFileRequest>,
+    ) -> Result<Response<pb::ForwardFileResponse>, Status> {
+        let files = self.files_for(&request)?;
+        let response = files.forward_for_neighbour(request.into_inner().request.unwrap_or_default()).await?;
+        Ok(Response::new(pb::ForwardFileResponse { response: Some(response) }))
+    }
+
+    async fn fetch_restrictions(
+        &self,
+        request: Request<pb::FetchRestrictionsRequest>,
+    ) -> Result<Response<Self::FetchRestrictionsStream>, Status> {
+        const PER_MESSAGE: usize = 32;
+        let (newer, last) = self.common_site(&request)?.restrictions.since(request.get_ref().after);
+        let parts = stream::iter(newer)
+            .chunks(PER_MESSAGE)
+            .map(|part| (part, 0))
+            .chain(stream::iter([(Vec::new(), last)]));
+        Ok(Response::new(
+            parts
+                .map(|(restrictions, last)| Ok(pb::FetchRestrictionsResponse { restrictions, last }))
+                .boxed(),
+        ))
     }
 
     async fn share_residents(

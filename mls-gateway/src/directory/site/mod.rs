@@ -45,7 +45,7 @@ use crate::{
 
 pub(crate) struct SiteDirectory {
     store: Arc<Store>,
-    restrictions: Arc<Restrictions>,
+    pub(crate) restrictions: Arc<Restrictions>,
     clock: SharedClock,
     /// The lease; zero at a gateway that is no site.
     away: Duration,

@@ -16,9 +16,11 @@ use super::{POLL_INTERVAL, Site, pace::Pace, retry_pause};
 use crate::files::{
     Files, Hash,
     backend::Backend,
+    exchange::Peer,
     parts::Source,
-    record::{key, parse_hash},
+    record::{Record, key, parse_hash},
     refusal::Refusal,
+    search::Purpose,
     store::{State, Store},
 };
 
@@ -31,8 +33,6 @@ const READER_WAIT: Duration = Duration::from_secs(2);
 const REFUSAL_TTL: Duration = Duration::from_secs(10);
 /// A request is dropped after so many attempts without progress while the line was up. The reader can ask again.
 const FAILURES_MAX: u32 = 12;
-/// For this long a gateway without its uplink keeps a file from one that has its own. After an outage they do not reconnect at the same time.
-const CLAIM_GRACE: Duration = Duration::from_secs(20);
 
 struct Want {
     reader: Digest,
@@ -40,8 +40,6 @@ struct Want {
     failures: u32,
     /// The site's other gateways leave the file to this one.
     is_claimed: bool,
-    /// When another gateway could first have continued, and this one could not.
-    blocking_since: Option<Instant>,
     ended: CancellationToken,
 }
 
@@ -52,17 +50,8 @@ impl Want {
             not_before: Instant::now(),
             failures: 0,
             is_claimed: false,
-            blocking_since: None,
             ended: CancellationToken::new(),
         }
-    }
-
-    /// Answers another gateway. `is_blocking`: only that one has its uplink.
-    fn keeps_claim(&mut self, is_blocking: bool, now: Instant) -> bool {
-        if is_blocking && now - *self.blocking_since.get_or_insert(now) >= CLAIM_GRACE {
-            self.is_claimed = false;
-        }
-        self.is_claimed
     }
 }
 
@@ -144,16 +133,15 @@ impl Site {
             if ended.is_cancelled() {
                 self.store.local.delete(&want_key(hash, reader)).await?;
             }
-            if self.is_line_up() {
+            if self.has_uplink() {
                 _ = timeout(READER_WAIT, ended.cancelled()).await;
             }
         }
         self.wanted.check_refusal(hash)
     }
 
-    pub(in crate::files) fn is_fetching(&self, hash: &Hash, can_caller_fetch: bool) -> bool {
-        let is_blocking = can_caller_fetch && !self.is_line_up();
-        self.wanted.update(hash, |want| want.keeps_claim(is_blocking, Instant::now())).unwrap_or(false)
+    pub(in crate::files) fn is_fetching(&self, hash: &Hash) -> bool {
+        self.wanted.update(hash, |want| want.is_claimed).unwrap_or(false)
     }
 
     pub(super) async fn keep_fetching(&self, files: &Files) {
@@ -194,9 +182,9 @@ impl Site {
         pace.turn(self).await;
         // Claimed before the others are asked, so that of two gateways at least one sees the other's claim.
         let was_claimed = self.wanted.update(hash, |want| std::mem::replace(&mut want.is_claimed, true));
-        match files.search_nearby(hash, None).await? {
+        match files.search_nearby(hash, Purpose::Read).await? {
             State::Stored((_, record)) => {
-                return Ok(files.parts.discard(&self.store, &record, Source::Cluster).await?);
+                return Ok(files.parts.discard(&self.store, &record).await?);
             }
             State::Pending if was_claimed == Some(false) => {
                 self.wanted.update(hash, |want| want.is_claimed = false);
@@ -205,44 +193,45 @@ impl Site {
             _ => {}
         }
         let began = Instant::now();
-        let (peer, mut record) = files.search_cluster(hash, None).await?.stored()?;
+        let found = files.search_cluster(hash, Purpose::Read).await;
+        if found.is_err() && was_claimed == Some(false) {
+            // Another gateway may have a better way to the cluster.
+            self.wanted.update(hash, |want| want.is_claimed = false);
+        }
+        let (peer, mut record) = found?.stored()?;
         // The region keeps files for longer than this site.
         if self.store.age(record.stored_ms) >= self.store.lifetime {
             record.stored_ms = self.store.clock.now_ms();
         }
         pace.measure(0, began.elapsed());
+        match self.fetch_parts(files, &peer, &record, pace).await {
+            // The file may have another upload, which the next search finds.
+            Err(refusal) if refusal.is_deleted() => {
+                files.parts.discard(&self.store, &record).await?;
+                Err(Refusal::pending())
+            }
+            fetched => fetched,
+        }
+    }
+
+    async fn fetch_parts(
+        &self,
+        files: &Files,
+        peer: &Peer,
+        record: &Record,
+        pace: &mut Pace,
+    ) -> Result<(), Refusal> {
         let (mut offset, mut data) = (0, Bytes::new());
         loop {
-            offset = files.parts.write(&self.store, &record, Source::Cluster, offset, data).await?;
+            offset = files.parts.write(&self.store, record, Source::Cluster, offset, data).await?;
             if offset >= record.size {
                 return Ok(());
             }
             pace.turn(self).await;
-            if !self.is_fetching(hash, false) {
-                return Err(Refusal::pending());
-            }
             let began = Instant::now();
-            let read = files.read_from(&peer, &record, offset, pace.part_bytes).await;
-            if read.as_ref().is_err_and(Refusal::is_deleted) {
-                files.parts.discard(&self.store, &record, Source::Cluster).await?;
-            }
-            data = read?;
+            data = files.read_from(peer, record, offset, pace.part_bytes).await?;
             pace.measure(data.len(), began.elapsed());
-            self.wanted.update(hash, |want| (want.failures, want.blocking_since) = (0, None));
+            self.wanted.update(&record.hash, |want| want.failures = 0);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_claim_outlasts_a_common_outage_but_not_one_of_this_gateway_alone() {
-        let (mut want, start) = (Want { is_claimed: true, ..Want::new([1; 16]) }, Instant::now());
-        let asked = [(0, false), (900, false), (901, true), (920, true), (921, true), (922, false)];
-        let kept = asked
-            .map(|(second, is_blocking)| want.keeps_claim(is_blocking, start + Duration::from_secs(second)));
-        assert_eq!(kept, [true, true, true, true, false, false]);
     }
 }

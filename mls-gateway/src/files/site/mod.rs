@@ -9,7 +9,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use serde::Serialize;
 
-use self::{fetch::Wanted, send::Outgoing};
+use self::{fetch::Wanted, pace::Pace, send::Outgoing};
 use super::{Files, store::Store};
 use crate::demls::{Registry, Relay};
 
@@ -33,19 +33,35 @@ pub(super) struct Site {
     registry: Arc<Registry>,
     outgoing: Outgoing,
     wanted: Wanted,
+    /// For the parts that other gateways send through this one.
+    neighbours_pace: tokio::sync::Mutex<Pace>,
 }
 
 impl Site {
     pub(super) fn open(store: Arc<Store>, registry: Arc<Registry>) -> io::Result<Self> {
-        Ok(Self { outgoing: Outgoing::load(&store)?, wanted: Wanted::load(&store)?, store, registry })
+        Ok(Self {
+            outgoing: Outgoing::load(&store)?,
+            wanted: Wanted::load(&store)?,
+            neighbours_pace: Pace::new().into(),
+            store,
+            registry,
+        })
     }
 
     pub(super) fn relay(&self) -> &Relay {
         &self.registry.paths().relay
     }
 
-    pub(super) fn is_line_up(&self) -> bool {
-        self.registry.paths().is_line_up()
+    pub(super) fn has_uplink(&self) -> bool {
+        self.registry.paths().is_line_up() || self.uses_neighbours_uplink()
+    }
+
+    pub(super) fn uses_neighbours_uplink(&self) -> bool {
+        !self.registry.paths().is_line_up() && !self.relay().with_uplink().is_empty()
+    }
+
+    pub(super) async fn neighbours_turn(&self) {
+        self.neighbours_pace.lock().await.turn(self).await;
     }
 
     /// Never returns.

@@ -36,7 +36,7 @@ impl Pace {
         let (registry, mut least_age) = (&site.registry, BACKLOG_AGE_SECONDS);
         loop {
             let (entries, age) = registry.status().backlog();
-            if !site.is_line_up() {
+            if !site.has_uplink() {
                 (*self, least_age) = (Self::new(), 0);
             } else if !self.is_draining(if age >= least_age { entries } else { 0 }, Instant::now())
                 && registry

@@ -16,8 +16,9 @@ use tokio::{
 use super::{Backlog, POLL_INTERVAL, Site, pace::Pace, retry_pause};
 use crate::files::{
     Files, Hash,
+    announced::ANNOUNCED_MAX,
     backend::Backend,
-    exchange::{ANNOUNCED_MAX, Peer},
+    exchange::Peer,
     record::{Record, parse_hash},
     refusal::Refusal,
     store::{State, Store},
@@ -191,6 +192,11 @@ impl Site {
             size: record.size,
             region,
         };
+        // An old copy would cross with its own owner and time.
+        let copy = self.store.record(&file.hash).await?;
+        if let Some(copy) = copy.filter(|_| !self.store.unsent.lock().contains(&file.hash)) {
+            self.store.delete(&copy).await?;
+        }
         self.store.local.mark(&file.key()).await?;
         self.store.unsent.lock().insert(file.hash);
         // Even after a failure the store may have the file. If not, its entry is dropped when its turn comes.
@@ -205,7 +211,7 @@ impl Site {
         let mut obstacles = Obstacles::default();
         loop {
             let mut batch = Vec::new();
-            if self.is_line_up() {
+            if self.has_uplink() {
                 let all = self.outgoing.files.lock();
                 let due = all
                     .iter()
@@ -217,17 +223,49 @@ impl Site {
                 continue;
             };
             batch.retain(|file| file.region == first.region);
-            let hashes = batch.iter().map(|file| file.hash.to_vec().into()).collect();
-            match files.ask(&destination(files, &first), Request::Announce(Announce { hashes })).await {
-                Ok(_) => {
-                    batch
-                        .iter()
-                        .for_each(|file| self.outgoing.update(file, |progress| progress.is_announced = true));
+            match files.ask(&destination(files, &first), Request::Announce(self.describe(&batch).await)).await
+            {
+                Ok(answer) => {
+                    for file in &batch {
+                        self.outgoing.update(file, |progress| progress.is_announced = true);
+                        if answer.ignored.iter().any(|hash| hash[..] == file.hash) {
+                            // After a failure, it is dropped when its turn comes.
+                            _ = self.drop_ignored(file).await;
+                        }
+                    }
                     obstacles.clear(&first);
                 }
                 Err(refusal) => obstacles.note(&first, &refusal),
             }
         }
+    }
+
+    async fn drop_ignored(&self, file: &Queued) -> io::Result<()> {
+        if let Some(record) = self.store.record(&file.hash).await? {
+            self.store.delete(&record).await?;
+        }
+        self.dequeue(file).await;
+        Ok(())
+    }
+
+    async fn dequeue(&self, file: &Queued) {
+        // If this fails, the region answers after the next start that it has the file.
+        _ = self.store.local.delete(&file.key()).await;
+        if self.outgoing.files.lock().remove(file).is_some() {
+            self.store.unsent.lock().remove(&file.hash);
+        }
+    }
+
+    /// Leaves out the files that are erased or unreadable, since they will not cross.
+    async fn describe(&self, batch: &[Queued]) -> Announce {
+        let mut files = Vec::new();
+        for file in batch {
+            if let Ok(State::Stored(record)) = self.store.state(&file.hash).await {
+                files.push(record.to_wire());
+            }
+        }
+        let hashes = files.iter().map(|file| file.hash.clone()).collect();
+        Announce { hashes, files, site_now_ms: self.store.clock.now_ms() }
     }
 
     pub(super) async fn keep_sending(&self, files: &Files) {
@@ -271,27 +309,9 @@ impl Site {
                 }
                 _ => {}
             }
-            // If this fails, the region answers after the next start that it has the file.
-            _ = self.store.local.delete(&file.key()).await;
+            self.dequeue(&file).await;
             obstacles.clear(&file);
-            self.outgoing.files.lock().remove(&file);
-            self.store.unsent.lock().remove(&file.hash);
         }
-    }
-
-    /// An empty part of an erased person's file makes the region drop the announcement, and what has arrived.
-    async fn withdraw(&self, files: &Files, file: &Queued) -> Result<(), Refusal> {
-        let Some(incarnation) = self.store.restrictions.incarnation(&file.owner).checked_sub(1) else {
-            return Ok(());
-        };
-        let record = Record {
-            hash: file.hash,
-            size: file.size,
-            owner: file.owner,
-            incarnation,
-            stored_ms: file.at_ms,
-        };
-        files.write_to(&destination(files, file), &record, 0, Default::default()).await.map(drop)
     }
 
     async fn send(
@@ -311,7 +331,7 @@ impl Site {
         loop {
             pace.turn(self).await;
             let State::Stored(record) = self.store.state(&file.hash).await.map_err(unreadable)? else {
-                return self.withdraw(files, file).await;
+                return Ok(());
             };
             let (to, length) = (
                 peer.unwrap_or_else(|| destination(files, file)),

@@ -41,6 +41,7 @@ type Links = Pin<Box<dyn Stream<Item = Result<pb::LinkMessage, Status>> + Send>>
 #[tonic::async_trait]
 impl relay_server::Relay for Liar {
     type LinkStream = Links;
+    type FetchRestrictionsStream = stream::Empty<Result<pb::FetchRestrictionsResponse, Status>>;
 
     async fn link(&self, _: Request<pb::LinkRequest>) -> Result<Response<Links>, Status> {
         let gateway_id = Bytes::copy_from_slice(&self.id.0);
@@ -100,6 +101,20 @@ impl relay_server::Relay for Liar {
     }
 
     async fn ask_store(&self, _: Request<StoreRequest>) -> Result<Response<StoreResponse>, Status> {
+        Err(Status::unimplemented("not in this test"))
+    }
+
+    async fn forward_file(
+        &self,
+        _: Request<pb::ForwardFileRequest>,
+    ) -> Result<Response<pb::ForwardFileResponse>, Status> {
+        Err(Status::unimplemented("not in this test"))
+    }
+
+    async fn fetch_restrictions(
+        &self,
+        _: Request<pb::FetchRestrictionsRequest>,
+    ) -> Result<Response<Self::FetchRestrictionsStream>, Status> {
         Err(Status::unimplemented("not in this test"))
     }
 

@@ -163,6 +163,8 @@ pub const ROWS: &[Row] = &[
     row(Server::Relay, "CheckKeys"),
     row(Server::Relay, "ShareResidents"),
     row(Server::Relay, "AskStore"),
+    row(Server::Relay, "ForwardFile"),
+    row(Server::Relay, "FetchRestrictions"),
     row(Server::FileExchange, "Serve"),
     row(Server::FileExchange, "Forward"),
     foreign(Server::Gateway, "CreateGroup", story::create_group),
