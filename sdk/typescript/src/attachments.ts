@@ -110,6 +110,7 @@ export class AttachmentStore {
   async download(attachment: Attachment, options: TransferOptions = {}): Promise<Uint8Array<ArrayBuffer>> {
     const [store, url] = await this.#locate(attachment)
     const queued = this.#own ? undefined : await this.#ask<Uint8Array | undefined>({ type: "queuedFile", attachment })
+    if (queued) options.onProgress?.(queued.length, queued.length)
     return this.#ask({ type: "decryptAttachment", attachment, ciphertext: queued ?? (await get(store, url, attachment.size, options)) })
   }
 

@@ -6,7 +6,8 @@ import { CHUNK_BYTES, type Send } from "./http.js"
 export function sendOver(session: Http2SessionManager): Send {
   return async (url, body, { headers, signal, onProgress }) => {
     const content = body && { "content-type": "application/octet-stream", "content-length": body.length }
-    const stream = await session.request(body ? "PUT" : "GET", new URL(url).pathname, { ...headers, ...content }, {})
+    const { pathname, search } = new URL(url)
+    const stream = await session.request(body ? "PUT" : "GET", pathname + search, { ...headers, ...content }, {})
     const head = new Promise<IncomingHttpHeaders>((resolve, reject) => stream.once("response", resolve).on("error", reject).once("close", reject))
     const cancel = () => {
       if (!stream.closed) stream.close(constants.NGHTTP2_CANCEL)

@@ -23,6 +23,8 @@ export interface Endpoint {
   readonly send: Send
   /** How long an upload may show no progress. */
   readonly uploadIdleMs?: number
+  /** Whether a download ends when it exceeds the size that its sender has named. */
+  readonly checksSize?: boolean
   headers(): Promise<Record<string, string>>
 }
 
@@ -36,7 +38,12 @@ export function gatewayStore(transport: Transport | undefined, more: Record<stri
   if (!store) throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, { cause: "NO_STORE" })
   const given = Object.entries(more).filter((entry): entry is [string, string] => Boolean(entry[1]))
   // Buffers take half a megabyte at once, and nothing seems to move while a slow line drains them.
-  return { ...store, uploadIdleMs: 3 * IDLE_MS, headers: async () => ({ ...(await store.headers()), ...Object.fromEntries(given) }) }
+  return {
+    ...store,
+    uploadIdleMs: 3 * IDLE_MS,
+    checksSize: true,
+    headers: async () => ({ ...(await store.headers()), ...Object.fromEntries(given) }),
+  }
 }
 
 export const tooLarge = () =>
@@ -60,6 +67,8 @@ export function get(store: Endpoint, url: string, size: number, options: Transfe
       done += chunk.length
       total = Math.max(total, done)
       if (total > MAX_ATTACHMENT_BYTES + TAG_BYTES) throw tooLarge()
+      if (store.checksSize && size > 0 && done > size + TAG_BYTES)
+        throw new ConcordatError("ATTACHMENT_INVALID", "the file is larger than its `size` says: ask the sender to send it again")
       transfer.onProgress(done, total)
     }
     // Node.js ends a stream that was cut without an error. A proxy that compresses makes the length differ too.

@@ -368,5 +368,22 @@ for (const kind of ["mls", "demls", "dimls"] as const) {
     await arrived
     assert.deepEqual((await bob.group(groupId)?.item(id))?.pictures, [picture])
     assert.equal(Buffer.compare(await bob.attachmentStore().download(attachment), data), 0)
+    await assert.rejects(bob.attachmentStore().download({ ...attachment, size: data.length - 1 }), { reason: "ATTACHMENT_INVALID" })
   })
 }
+
+test("a file that was uploaded before a restart is confirmed, and its post is sent", async (t) => {
+  const [state, bob] = [join(await newFolder(), "state"), await newPerson(t)]
+  const ann = await newPerson(t, 600, { state })
+  const [group, arrived] = [await ann.create({ members: [bob.id] }), bob.once("message")]
+  const data = new Uint8Array(100_000).fill(7)
+  const id = await group.post("", { files: Array.from({ length: 60 }, () => ({ data })) })
+  let done = 0
+  while (done < 2 * data.length) done = (await group.item(id))?.upload?.done ?? Infinity
+  await ann.close()
+  await newPerson(t, 600, { state, id: ann.person, token: await gateway.token(ann.person, 600) })
+  await arrived
+  const { attachments } = (await bob.group(group.id)?.item(id)) ?? assert.fail()
+  assert.equal(attachments.length, 60)
+  for (const attachment of attachments) assert.equal(Buffer.compare(await bob.attachmentStore().download(attachment), data), 0)
+})

@@ -80,6 +80,12 @@ impl Caller {
         self.put_body(&file.hash, file.data.len(), Body::new(Full::new(file.data.clone()))).await
     }
 
+    /// With the file, or only with its name.
+    pub async fn renew(&self, file: &File, with_body: bool) -> Result<u16, String> {
+        let data = if with_body { file.data.clone() } else { Bytes::new() };
+        self.put(&File { hash: format!("{}?renew", file.hash), data }).await
+    }
+
     pub async fn open(&self, hash: &str) -> Result<http::Response<Body>, String> {
         self.send(Request::get(format!("/attachments/{hash}")), Body::empty()).await
     }

@@ -18,7 +18,8 @@ use crate::{
 
 const KEY_BYTES: usize = 16;
 const NONCE_BYTES: usize = 12;
-pub(super) const MAX_CIPHERTEXT_BYTES: usize = MAX_ATTACHMENT_BYTES + 16;
+pub(super) const TAG_BYTES: usize = 16;
+pub(super) const MAX_CIPHERTEXT_BYTES: usize = MAX_ATTACHMENT_BYTES + TAG_BYTES;
 
 /// A file that is ready to be uploaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use super::{
     App, Attachment, EncryptedFile, Error, ErrorReason, Inner,
-    attachments::{MAX_CIPHERTEXT_BYTES, too_large},
+    attachments::{MAX_CIPHERTEXT_BYTES, TAG_BYTES, too_large},
     decrypt_attachment, encrypt_attachment,
     files::at_gateway,
     store_address,
@@ -123,6 +123,10 @@ impl AttachmentStore {
             if ciphertext.len() > MAX_CIPHERTEXT_BYTES {
                 return Err(too_large());
             }
+            if attachment.size > 0 && ciphertext.len() as u64 > attachment.size + TAG_BYTES as u64 {
+                let message = "the file is larger than its `size` says; ask the sender to send it again";
+                return Err(Error::new(ErrorReason::AttachmentInvalid, message));
+            }
             progress(ciphertext.len() as u64, attachment.size.max(ciphertext.len() as u64));
         }
         block(|| decrypt_attachment(attachment, &ciphertext))
@@ -148,7 +152,10 @@ fn until_stopped<T: Send + 'static>(app: &App, steps: CallStream<T>) -> BoxStrea
 fn of_gateway(error: CallError) -> Error {
     let answer = error.store_cause().map(|_| error.message.clone());
     match Error::from(error) {
-        error @ Error { reason: ErrorReason::DeviceRevoked | ErrorReason::Unauthenticated, .. } => error,
+        // The store's message ends with the reason, which `Error` shows anyway.
+        error @ Error { reason: ErrorReason::DeviceRevoked | ErrorReason::Unauthenticated, .. } => {
+            Error { message: error.message.replace(&format!(" ({})", error.reason), ""), ..error }
+        }
         error => Error {
             reason: ErrorReason::AttachmentUnavailable,
             message: answer.unwrap_or(error.message),

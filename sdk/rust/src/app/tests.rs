@@ -157,28 +157,3 @@ async fn a_state_of_version_15_opens_with_its_queued_file() {
     assert_eq!(item.upload, Some(UploadProgress { done: 0, total: 25 }));
     assert_eq!(app.attachment_store().download(&item.attachments[0], |_, _| {}).await.unwrap(), b"a picture");
 }
-
-#[tokio::test]
-async fn files_stay_with_their_post_and_are_uploaded_again_if_it_has_waited_for_a_day() {
-    use crate::store::uploads;
-
-    let app = offline(Store::in_memory().unwrap(), "ann");
-    let new = NewGroup { kind: GroupKind::Dimls, members: vec!["bob".into()], ..NewGroup::default() };
-    let group = app.create(new).await.unwrap();
-    let post = group.post_files("", vec![NewFile::new("data", "a", "image/png"); 2]).await.unwrap();
-    let item = || group.item(&post).unwrap().unwrap();
-    let upload_one = || {
-        let finish = |db: &rusqlite::Connection| {
-            let number: u32 = db.query_row("SELECT id FROM upload_items", [], |row| row.get(0))?;
-            let hash = uploads::next(db, &group.id, number.into())?.unwrap();
-            uploads::finish(db, &group.id, number.into(), &hash)
-        };
-        app.client().write_timeline(finish).unwrap();
-        item().upload.unwrap().done
-    };
-    assert_eq!([upload_one(), upload_one()], [20, 40]);
-    assert!(item().attachments.iter().all(|file| app.queued_file(file).unwrap().is_some()));
-    let age = "UPDATE uploads SET done_ms = done_ms - 25 * 3600 * 1000";
-    app.client().write_timeline(|db| Ok::<_, StoreError>(db.execute(age, [])?)).unwrap();
-    assert_eq!([upload_one(), upload_one()], [20, 40]);
-}

@@ -26,7 +26,7 @@ use crate::{
     },
     model::AnyGroupId,
     runtime::Task,
-    store::{OutboxItem, dimls_outbox, uploads},
+    store::{OutboxItem, dimls_outbox},
 };
 
 /// The interval at which a session's policy is evaluated.
@@ -317,8 +317,9 @@ impl Records for Client {
     }
 
     fn waits_for_upload(&self, dgroup: &DgroupId, item: u64) -> Result<bool, RecordsError> {
-        let next = self.with_store(|store| uploads::next(store.db(), &AnyGroupId::Dimls(*dgroup), item));
-        next.map(|file| file.is_some()).map_err(RecordsError::new)
+        self.missing_files(&AnyGroupId::Dimls(*dgroup), item)
+            .map(|files| !files.is_empty())
+            .map_err(RecordsError::new)
     }
 
     fn dgroups(&self) -> Result<Vec<DgroupId>, RecordsError> {

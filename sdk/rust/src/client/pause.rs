@@ -28,7 +28,7 @@ impl Client {
 
     /// Ends every wait for a retry.
     pub(crate) fn retry_now(&self) {
-        self.forget_failed_uploads();
+        self.note_interrupted_uploads();
         self.inner.is_paused.send_modify(|_| ());
     }
 

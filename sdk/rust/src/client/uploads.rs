@@ -1,5 +1,8 @@
 //! Uploads the files of queued posts. A post is encrypted only once the gateway has all its files, so no reader finds one missing, and the
 //! post can be cancelled until then.
+//!
+//! A file that was uploaded before an interruption may have expired, or be at a site that is cut off. So the gateway has to confirm it
+//! again, which also renews it.
 
 use std::{
     collections::BTreeMap,
@@ -7,7 +10,8 @@ use std::{
     time::Duration,
 };
 
-use futures::StreamExt;
+use futures::{StreamExt, future::join_all};
+use group_log::GroupId;
 use rusqlite::Connection;
 
 use super::{Client, Scope, lock};
@@ -15,7 +19,10 @@ use crate::{
     error::Error,
     model::{AnyGroupId, CallError, ConnectionState, StoreError, timeline::Unsent},
     runtime::{Instant, timeout},
-    store::uploads,
+    store::{
+        timeline::now_ms,
+        uploads::{self, Upload},
+    },
 };
 
 /// How often progress is published, and a cancelled post is noticed.
@@ -24,6 +31,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(15);
 const ATTEMPTS: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A confirmation holds for this long. By the wall clock, which also runs while a device sleeps.
+const CONFIRMED_MS: u64 = 10 * 60 * 1000;
+const RENEWALS_AT_ONCE: usize = 16;
 
 #[derive(Default)]
 pub(super) struct UploadsState {
@@ -40,12 +50,17 @@ struct Current {
     sent: u64,
     /// The first failure in a row, and their number.
     failures: Option<(Instant, u32)>,
+    /// When the gateway has last confirmed each of the current post's files.
+    confirmed: BTreeMap<String, i64>,
 }
 
 impl Current {
     /// Why the post fails, or `None` to try again.
     fn after_failure(&mut self, error: &CallError, is_connected: bool) -> Option<Unsent> {
         let (since, count) = self.failures.take().unwrap_or((Instant::now(), 0));
+        if error.store_cause().is_none() {
+            self.confirmed.clear();
+        }
         match error.store_cause() {
             None if !is_connected => None,
             Some("RATE_LIMITED" | "NO_QUORUM" | "UNAUTHENTICATED" | "DEVICE_REVOKED") => None,
@@ -62,6 +77,10 @@ impl Current {
             }
         }
     }
+}
+
+fn logged(group: &AnyGroupId) -> Option<&GroupId> {
+    if let AnyGroupId::Logged(id) = group { Some(id) } else { None }
 }
 
 impl Client {
@@ -109,15 +128,31 @@ impl Client {
     }
 
     /// An upload breaks a moment before the client finds that it is offline, or on another network.
-    pub(super) fn forget_failed_uploads(&self) {
-        lock(&self.inner.uploads.groups).values_mut().for_each(|current| current.failures = None);
+    pub(super) fn note_interrupted_uploads(&self) {
+        for current in lock(&self.inner.uploads.groups).values_mut() {
+            current.failures = None;
+            current.confirmed.clear();
+        }
+    }
+
+    /// The files that keep an item from being sent: first those that have to be uploaded, then those that have to be confirmed.
+    pub(super) fn missing_files(&self, group: &AnyGroupId, item: u64) -> Result<Vec<Upload>, StoreError> {
+        let mut files = self.with_store(|store| uploads::of_item(store.db(), group, item))?;
+        if let Some(Current { confirmed, .. }) = lock(&self.inner.uploads.groups).get_mut(group) {
+            confirmed.retain(|hash, at| {
+                at.abs_diff(now_ms()) < CONFIRMED_MS && files.iter().any(|file| file.hash == *hash)
+            });
+            files.retain(|file| !confirmed.contains_key(&file.hash));
+        }
+        files.sort_by_key(|file| file.is_done);
+        Ok(files)
     }
 
     fn current_upload<T>(&self, group: &AnyGroupId, work: impl FnOnce(&mut Current) -> T) -> T {
         work(lock(&self.inner.uploads.groups).entry(group.clone()).or_default())
     }
 
-    /// Tries once to upload the next file of an item. Calls `fail` with the file's hash if the item cannot be sent.
+    /// Tries once to upload the next file of an item, or to renew those that are uploaded. Calls `fail` with the file's hash if the item cannot be sent.
     pub(super) async fn upload_next(
         &self,
         group: &AnyGroupId,
@@ -125,21 +160,23 @@ impl Client {
         fail: impl FnOnce(&str, &Unsent) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let _turn = self.current_upload(group, |current| Arc::clone(&current.turn)).lock_owned().await;
-        let Some(hash) = self.with_store(|store| uploads::next(store.db(), group, item))? else {
-            return Ok(());
-        };
+        let files = self.missing_files(group, item)?;
+        let Some(Upload { hash, is_done, .. }) = files.first() else { return Ok(()) };
         self.current_upload(group, |current| {
-            current.failures.take_if(|_| current.hash != hash);
+            current.failures.take_if(|_| current.hash != *hash);
             (current.hash, current.sent) = (hash.clone(), 0);
         });
-        let mut error = match self.transfer(group, item, &hash).await {
+        let tried =
+            if *is_done { self.renew(group, &files).await } else { self.transfer(group, item, hash).await };
+        let mut error = match tried {
             Err(Error::Call(error)) => error,
             ended => return ended,
         };
         let is_connected =
             matches!(self.inbox().connection_state(), ConnectionState::Online | ConnectionState::CutOff);
         if let Some(why) = self.current_upload(group, |current| current.after_failure(&error, is_connected)) {
-            return fail(&hash, &why);
+            self.current_upload(group, |current| current.confirmed.clear());
+            return fail(hash, &why);
         }
         if error.code != tonic::Code::Unauthenticated {
             error.retry_after.get_or_insert(RETRY_PAUSE);
@@ -147,12 +184,36 @@ impl Client {
         Err(error.into())
     }
 
+    fn confirm(&self, group: &AnyGroupId, hash: &str) {
+        self.current_upload(group, |current| current.confirmed.insert(hash.into(), now_ms()));
+    }
+
+    async fn renew(&self, group: &AnyGroupId, files: &[Upload]) -> Result<(), Error> {
+        let transport = &self.inner.resources.transport;
+        for some in files.chunks(RENEWALS_AT_ONCE) {
+            let answers =
+                join_all(some.iter().map(|file| transport.renew_file(&file.hash, logged(group)))).await;
+            let mut failure = Ok(());
+            for (file, answer) in some.iter().zip(answers) {
+                match answer.as_ref().map_err(CallError::store_cause) {
+                    // An older gateway takes the request for an empty file, unless the file has expired.
+                    Ok(()) | Err(Some("HASH_MISMATCH")) => self.confirm(group, &file.hash),
+                    Err(Some("NOT_FOUND")) => {
+                        self.write_timeline(|db| uploads::set_done(db, &file.hash, false))?
+                    }
+                    Err(_) => failure = failure.and(answer),
+                }
+            }
+            failure?;
+        }
+        Ok(())
+    }
+
     async fn transfer(&self, group: &AnyGroupId, item: u64, hash: &str) -> Result<(), Error> {
         let Some(ciphertext) = self.with_store(|store| uploads::read(store.db(), hash))? else {
             return Ok(());
         };
-        let logged = if let AnyGroupId::Logged(id) = group { Some(id) } else { None };
-        let mut steps = self.inner.resources.transport.put_file(hash, logged, ciphertext.into());
+        let mut steps = self.inner.resources.transport.put_file(hash, logged(group), ciphertext.into());
         let (mut sent, mut published) = (0, Instant::now());
         loop {
             match timeout(PROGRESS_INTERVAL, steps.next()).await {
@@ -162,7 +223,7 @@ impl Client {
             }
             if published.elapsed() >= PROGRESS_INTERVAL {
                 published = Instant::now();
-                if self.with_store(|store| uploads::next(store.db(), group, item))?.is_none() {
+                if self.with_store(|store| uploads::of_item(store.db(), group, item))?.is_empty() {
                     return Ok(());
                 }
                 if self.current_upload(group, |current| std::mem::replace(&mut current.sent, sent)) != sent {
@@ -170,7 +231,8 @@ impl Client {
                 }
             }
         }
-        self.write_timeline(|db| uploads::finish(db, group, item, hash))?;
+        self.write_timeline(|db| uploads::set_done(db, hash, true))?;
+        self.confirm(group, hash);
         self.announce(group.clone(), Scope::Timeline);
         Ok(())
     }

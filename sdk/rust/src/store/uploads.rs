@@ -8,8 +8,6 @@ use crate::model::{AnyGroupId, StoreError};
 
 /// SQLite holds a whole row in memory.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// If none of a post's files was uploaded for this long, all are uploaded again, because the store may have deleted them.
-const STALE_MS: i64 = 24 * 3600 * 1000;
 
 pub(crate) struct Upload {
     pub(crate) hash: String,
@@ -32,7 +30,10 @@ pub(crate) fn tidy(db: &Connection) -> Result<usize, StoreError> {
 }
 
 pub(super) fn link(db: &Connection, group: &AnyGroupId, item: &OutboxItem) -> Result<(), StoreError> {
-    if !item.message.is_empty() || !db.prepare_cached("SELECT 1 FROM uploads")?.exists([])? {
+    if !item.message.is_empty()
+        || item.is_resend()
+        || !db.prepare_cached("SELECT 1 FROM uploads")?.exists([])?
+    {
         return Ok(());
     }
     for file in item.files() {
@@ -47,19 +48,14 @@ pub(super) fn link(db: &Connection, group: &AnyGroupId, item: &OutboxItem) -> Re
 /// The files of an item that is in the outbox and has not failed.
 pub(crate) fn of_item(db: &Connection, group: &AnyGroupId, item: u64) -> Result<Vec<Upload>, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT hash, size, done_ms > 0 AND max(done_ms) OVER () > ?3
+        "SELECT hash, size, done_ms > 0
          FROM upload_items CROSS JOIN uploads USING (hash) CROSS JOIN outbox USING (group_id, id)
          WHERE group_id = ?1 AND id = ?2 AND failure IS NULL",
     )?;
-    let rows = query.query_map(params![group.key(), signed(item)?, now_ms() - STALE_MS], |row| {
+    let rows = query.query_map(params![group.key(), signed(item)?], |row| {
         Ok(Upload { hash: row.get(0)?, size: row.get(1)?, is_done: row.get(2)? })
     })?;
     Ok(rows.collect::<Result<_, _>>()?)
-}
-
-/// The hash of a file that an item waits for.
-pub(crate) fn next(db: &Connection, group: &AnyGroupId, item: u64) -> Result<Option<String>, StoreError> {
-    Ok(of_item(db, group, item)?.into_iter().find(|file| !file.is_done).map(|file| file.hash))
 }
 
 /// `None` unless a queued or failed message has the file.
@@ -72,10 +68,8 @@ pub(crate) fn read(db: &Connection, hash: &str) -> Result<Option<Vec<u8>>, Store
     Ok(all)
 }
 
-pub(crate) fn finish(db: &Connection, group: &AnyGroupId, item: u64, hash: &str) -> Result<(), StoreError> {
-    for file in of_item(db, group, item)?.iter().filter(|file| !file.is_done) {
-        let done_ms = if file.hash == hash { now_ms() } else { 0 };
-        db.execute("UPDATE uploads SET done_ms = ?2 WHERE hash = ?1", params![file.hash, done_ms])?;
-    }
+pub(crate) fn set_done(db: &Connection, hash: &str, is_done: bool) -> Result<(), StoreError> {
+    let done_ms = if is_done { now_ms().max(1) } else { 0 };
+    db.execute("UPDATE uploads SET done_ms = ?2 WHERE hash = ?1", params![hash, done_ms])?;
     Ok(())
 }

@@ -63,7 +63,7 @@ impl Line {
             _ = report.unbounded_send(Ok(Some(start as u64)));
             Ok::<_, Infallible>(Frame::data(ciphertext.slice(start..total.min(start + CHUNK_BYTES))))
         });
-        let request = Request::put(format!("/attachments/{hash}"))
+        let request = Request::put(format!("/attachments/{hash}?renew"))
             .header(CONTENT_LENGTH, total)
             .header(CONTENT_TYPE, "application/octet-stream");
         let request = group

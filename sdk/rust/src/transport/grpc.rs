@@ -141,6 +141,12 @@ impl Transport for GrpcTransport {
         self.line.put_file(hash, group, ciphertext)
     }
 
+    fn renew_file(&self, hash: &str, group: Option<&group_log::GroupId>) -> Call<'_, ()> {
+        Box::pin(futures::TryStreamExt::try_for_each(self.line.put_file(hash, group, Bytes::new()), |_| {
+            std::future::ready(Ok(()))
+        }))
+    }
+
     #[cfg(not(target_family = "wasm"))]
     fn get_file(&self, hash: &str) -> CallStream<Bytes> {
         self.line.get_file(hash)

@@ -78,6 +78,11 @@ pub trait Transport: Send + Sync + 'static {
     ) -> CallStream<u64> {
         no_files()
     }
+    /// Restarts the retention of a file that this person has uploaded, and fails if the gateway cannot find it. A transport that wraps
+    /// another should forward this method, or a post that has waited can be sent with expired files.
+    fn renew_file(&self, _hash: &str, _group: Option<&group_log::GroupId>) -> Call<'_, ()> {
+        ready(Ok(())).boxed()
+    }
     /// Downloads an encrypted file from the gateway's store, in chunks.
     fn get_file(&self, _hash: &str) -> CallStream<Bytes> {
         no_files()

@@ -113,7 +113,7 @@ export class Calls {
     const [, , hash, group] = path.split("/")
     const store = gatewayStore(this.transport, { "concordat-device": device, "concordat-group": group })
     const onProgress = (done: number) => this.give({ type: "answer", call, message: toBytes(String(done)) })
-    await put(store, `${store.url}/${hash}`, message, { signal: stop.signal, onProgress })
+    await put(store, `${store.url}/${hash}?renew`, message, { signal: stop.signal, onProgress })
   }
 
   async #receive({ call, path, message, timeoutMs, device }: Call, running: Running): Promise<void> {

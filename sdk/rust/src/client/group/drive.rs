@@ -58,7 +58,7 @@ pub(super) struct Run {
     jitter_until: Option<Instant>,
     /// How often the head of the outbox was refused for a gap.
     pub(super) gaps: u32,
-    /// The item whose files are known to be uploaded.
+    /// The item whose files were just found to be at the gateway.
     pub(super) uploaded: Option<u64>,
     /// The run ends at a post with files, which another run is uploading.
     pub(super) is_beside_upload: bool,
@@ -318,7 +318,7 @@ impl GroupDriver<'_> {
             },
             (Step::Send, work) => {
                 if let Some((item, _)) = work.first_item()
-                    && run.uploaded != Some(item.id)
+                    && run.uploaded.take() != Some(item.id)
                     && item.message.is_empty()
                     && !item.files().is_empty()
                 {

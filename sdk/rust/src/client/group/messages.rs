@@ -16,7 +16,7 @@ use crate::{
     groups::demls,
     intents::{Action, Goal, Log},
     limits::GAP_ATTEMPTS,
-    store::{Durability, OutboxItem, Status, Store, outbox::Special, uploads},
+    store::{Durability, OutboxItem, Status, Store, outbox::Special},
 };
 
 /// A sent message. It is in the log or, in a DeMLS group without a quorum, on a branch.
@@ -193,13 +193,16 @@ impl GroupDriver<'_> {
 
     /// The step that tries once to upload a file of an item.
     pub(super) async fn upload_for(&self, item: u64, run: &mut Run) -> Result<Flow, Error> {
-        if self.with_store(|store| uploads::next(store.db(), &self.group.into(), item))?.is_none() {
+        if self.client.missing_files(&self.group.into(), item)?.is_empty() {
             run.uploaded = Some(item);
             return Ok(Flow::Next);
         }
         let fail = |_: &str, why: &_| {
             self.with(|work| {
-                if let Some(item) = work.take_item(item) {
+                // A gateway may have an earlier encryption, so the user must not be told that it is not sent.
+                if work.outbox.iter().any(|own| own.id == item && own.first_entry().is_some()) {
+                    run.uploaded = Some(item);
+                } else if let Some(item) = work.take_item(item) {
                     work.fail_with_actions(item, why);
                 }
                 Ok(())

@@ -91,7 +91,7 @@ impl Inbox<'_> {
         let new =
             if self.client.is_paused() { Connection::new(ConnectionState::Offline) } else { change(*known) };
         if new.state == ConnectionState::Offline {
-            self.client.forget_failed_uploads();
+            self.client.note_interrupted_uploads();
         }
         if std::mem::replace(&mut *known, new).state != new.state {
             self.publish(Update::of(None, UpdateEvent::Connection(new.state)));

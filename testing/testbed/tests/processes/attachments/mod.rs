@@ -1,6 +1,7 @@
 //! The gateways' attachment stores, and the posts that use them.
 
 mod posts;
+mod renewal;
 mod site;
 mod store;
 
@@ -32,6 +33,16 @@ pub async fn until_got(caller: &Caller, file: &File, expected: Result<(), String
     })
     .await;
     assert_eq!(last, expected);
+}
+
+async fn shows(gateway: &Gateway, field: &str, value: u64) {
+    until(field, async || gateway.service().status().await.unwrap()[field] == value).await;
+}
+
+/// The status alone may still be that from before an upload.
+async fn until_sent(site: &Gateway) {
+    until("an empty queue", async || count(site, "outgoing") == 0).await;
+    shows(site, "attachment_backlog_files", 0).await;
 }
 
 /// The number of entries in a folder of a gateway's store.

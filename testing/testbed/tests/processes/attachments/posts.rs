@@ -1,7 +1,7 @@
 //! Posts whose files wait in the outbox, in every kind of group.
 
 use links::{Cut, Quality};
-use mls_client::app::{ConnectionState, ErrorReason, NewFile, Page, Picture};
+use mls_client::app::{Attachment, ConnectionState, ErrorReason, NewFile, Page, Picture};
 use testbed::{
     Signal,
     ship::{Line, SATELLITE},
@@ -50,6 +50,9 @@ async fn posts_with_files_keep_their_order_and_one_that_is_refused_holds_up_noth
             bob.attachment_store().download(&received.attachments[1], |_, _| {}).await.unwrap()
                 == [7; 100_000]
         );
+        let understated = Attachment { size: 99_999, ..received.attachments[1].clone() };
+        let error = bob.attachment_store().download(&understated, |_, _| {}).await.map(drop).unwrap_err();
+        assert_eq!(error.reason, ErrorReason::AttachmentInvalid);
         assert_eq!(ann.queued_file(&received.attachments[1]).unwrap(), None);
         assert_eq!((item(&first).upload, item(&large).failure.unwrap().reason), (None, ErrorReason::Quota));
         failed.push((group, theirs, large));
@@ -90,7 +93,7 @@ async fn a_slow_transfer_shows_progress_delays_no_removal_survives_outages_and_e
         line.cut(Cut::Reset).unwrap();
         until("the outage", async || ann.connection() == ConnectionState::Offline).await;
         line.up(SATELLITE).unwrap();
-        // Eight seconds, so that the outages outlast the client's patience with a store.
+        // That takes 8 s, so the three outages span more than the 15 s after which a failing upload is given up.
         let start = line.traffic().unwrap();
         until("another attempt", async || line.traffic().unwrap().since(start).outbound > 256_000).await;
     }

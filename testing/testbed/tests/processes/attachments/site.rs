@@ -16,10 +16,6 @@ const LINE: Quality = Quality {
     bandwidth: NonZeroU64::new(BYTES / 3),
 };
 
-async fn shows(gateway: &Gateway, field: &str, value: u64) {
-    until(field, async || gateway.service().status().await.unwrap()[field] == value).await;
-}
-
 /// Once half of a file has crossed, cuts the line and kills the gateways at both ends.
 async fn interrupt(ship: &Ship, crossed: impl Fn() -> u64) {
     until("half of the file", async || crossed() > BYTES * 6 / 10).await;
@@ -50,7 +46,7 @@ async fn a_file_crosses_once_in_either_direction_despite_a_flap_and_restarts() {
     until_got(&cid, &from_sea, refused("503 PENDING")).await;
     ship.line.up(LINE).unwrap();
     until_got(&cid, &from_sea, Ok(())).await;
-    shows(&ship.aboard(0), "attachment_backlog_files", 0).await;
+    until_sent(&ship.aboard(0)).await;
     assert!(crossed().outbound < BYTES * 13 / 10 && crossed().inbound < BYTES / 10, "{:?}", crossed());
 
     let (first, second, ()) =
@@ -88,7 +84,7 @@ async fn nobody_fills_a_site_with_copies_or_takes_over_a_file_by_uploading_it_ag
 
     // The site has dropped its copies of the first two.
     assert_eq!(eve.put(&files[0]).await, Ok(201));
-    shows(&aboard, "attachment_backlog_files", 0).await;
+    until_sent(&aboard).await;
     until_got(&bob, &files[0], Ok(())).await;
     app(&ship.cluster, 0, "ann").await.delete_account().await.unwrap();
     until_got(&bob, &files[0], refused("410 DELETED")).await;
@@ -129,7 +125,7 @@ async fn a_file_that_was_uploaded_on_both_sides_of_a_cut_stays_until_both_people
     };
     erase("eve", 4).await;
     line.up(LINE).unwrap();
-    shows(&gateways[2], "attachment_backlog_files", 0).await;
+    until_sent(&gateways[2]).await;
 
     for (person, owners_left, deleted) in [("mal", 3, 0), ("ann", 2, 4), ("zoe", 0, 6)] {
         erase(person, owners_left).await;
@@ -141,6 +137,90 @@ async fn a_file_that_was_uploaded_on_both_sides_of_a_cut_stays_until_both_people
         }
     }
     assert_eq!([ashore("files"), ashore("shared")], [0, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_is_pending_exactly_while_an_upload_that_counts_is_on_its_way() {
+    let Ship { cluster, line } = with_two_stores(&[]).await;
+    let gateways = cluster.gateways();
+    let at = |gateway: usize, person| Caller::new(&cluster, &gateways[gateway], person).unwrap();
+    let announced = || count(&gateways[0], "announced") + count(&gateways[1], "announced");
+    let [originals, copies] = [(); 2].map(|()| [(); 2].map(|()| File::random(5000)));
+    line.cut(Cut::Reset).unwrap();
+    // The other files wait behind this one.
+    at(2, "ann").put(&File::random(10 * BYTES as usize)).await.unwrap();
+    for store in 0..2 {
+        at(2, "ann").put(&originals[store]).await.unwrap();
+        at(store, "eve").put(&copies[store]).await.unwrap();
+        at(store, "eve").put(&originals[store]).await.unwrap();
+        at(2, "ann").put(&copies[store]).await.unwrap();
+    }
+    app(&cluster, 0, "eve").await.delete_account().await.unwrap();
+    line.up(SATELLITE).unwrap();
+    let all_get = async |files: &[File; 2], answer| {
+        for (gateway, file) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+            until_got(&at(gateway, "bob"), &files[file], refused(answer)).await;
+        }
+    };
+    all_get(&originals, "503 PENDING").await;
+    all_get(&copies, "410 DELETED").await;
+    until_got(&at(2, "bob"), &copies[0], refused("410 DELETED")).await;
+    shows(&gateways[2], "attachment_backlog_files", 3).await;
+    assert_eq!((at(0, "mal").put(&originals[0]).await, announced()), (refused("410 DELETED"), 3));
+
+    line.cut(Cut::Reset).unwrap();
+    app(&cluster, 0, "ann").await.delete_account().await.unwrap();
+    all_get(&originals, "410 DELETED").await;
+    until("no announcement to be left", async || announced() == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_without_an_uplink_gets_files_and_erasures_through_its_neighbour() {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, gateways_aboard: 2, ..ShipOptions::default() }).unwrap();
+    let (own_line, node) = (Line::new(true).unwrap(), ship.cluster.nodes()[0].address().to_owned());
+    ship.aboard(1).service().add_args([format!("--resolve={node}={}", own_line.open(&node).unwrap())]);
+    ship.cluster.launch().await.unwrap();
+    let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "ann").unwrap();
+    let (ashore, aboard) = (at(&ship.ashore()), at(&ship.aboard(1)));
+    until_got(&aboard, &File::random(16), refused("404 NOT_FOUND")).await;
+    assert!(own_line.traffic().unwrap().outbound > 0);
+    own_line.cut(Cut::Reset).unwrap();
+    for (writer, reader) in [(&aboard, &ashore), (&ashore, &aboard)] {
+        let file = File::random(300_000);
+        writer.put(&file).await.unwrap();
+        until_got(reader, &file, Ok(())).await;
+    }
+    app(&ship.cluster, 0, "ann").await.delete_account().await.unwrap();
+    until("the copies to be deleted", async || count(&ship.aboard(1), "files") == 0).await;
+    until_got(&aboard, &File::random(16), refused("401 DEVICE_REVOKED")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_continues_with_another_upload_when_the_owner_of_one_is_erased() {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
+    ship.aboard(0)
+        .service()
+        .add_args(["store-bytes=3000000", "person-bytes=9000000"].map(|flag| format!("--attachment-{flag}")));
+    ship.cluster.launch().await.unwrap();
+    let at = |gateway: &Gateway, person| Caller::new(&ship.cluster, gateway, person).unwrap();
+    let (ann, file) = (at(&ship.aboard(0), "ann"), File::random(BYTES as usize));
+    until_got(&ann, &File::random(16), refused("404 NOT_FOUND")).await;
+    ship.line.cut(Cut::Reset).unwrap();
+    assert_eq!((ann.put(&file).await, at(&ship.ashore(), "eve").put(&file).await), (Ok(201), Ok(201)));
+    shows(&ship.aboard(0), "attachment_backlog_files", 1).await;
+    ship.line.up(Quality::default()).unwrap();
+    until_sent(&ship.aboard(0)).await;
+    // It displaces the site's copy.
+    ann.put(&File::random(BYTES as usize / 2 + 1)).await.unwrap();
+    until_sent(&ship.aboard(0)).await;
+
+    ship.line.up(SATELLITE).unwrap();
+    assert_eq!(ann.get(&file).await, refused("503 PENDING"));
+    until("the fetch to begin", async || count(&ship.aboard(0), "uplink-parts") == 1).await;
+    app(&ship.cluster, 0, "eve").await.delete_account().await.unwrap();
+    ship.line.up(LINE).unwrap();
+    until("the fetch to end", async || ann.get(&file).await != refused("503 PENDING")).await;
+    assert_eq!(ann.get(&file).await, Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -195,20 +275,41 @@ async fn a_site_drops_no_copy_for_an_upload_that_it_refuses() {
     assert_eq!(aboard.put(&File::random(30_000)).await, Ok(201));
 }
 
+fn unpack(sample: &str, gateway: &Gateway) {
+    for line in sample.lines() {
+        let (name, content) = line.split_once('=').unwrap();
+        let path = gateway.data_dir().join("attachments").join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, hex::decode(content).unwrap()).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_of_version_2_opens_with_its_announced_deleted_and_expired_hashes() {
+    let cluster = prepare(&[]);
+    unpack(
+        include_str!("../../../../../mls-gateway/tests/samples/attachments-2.hex"),
+        &cluster.gateways()[0],
+    );
+    cluster.launch().await.unwrap();
+    let bob = Caller::new(&cluster, &cluster.gateways()[1], "bob").unwrap();
+    for (file, answer) in
+        [("announced", "503 PENDING"), ("expected", "503 PENDING"), ("deleted", "410 DELETED")]
+    {
+        until_got(&bob, &File::of(file), refused(answer)).await;
+    }
+    assert_eq!(bob.renew(&File::of("deleted"), true).await, Ok(201));
+}
+
 /// The sample is a site's folder with one file from 1970, long expired if it had been sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_of_version_1_opens_and_its_unsent_file_has_not_expired() {
     let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
-    for line in include_str!("../../../../../mls-gateway/tests/samples/attachments-1.hex").lines() {
-        let (name, content) = line.split_once('=').unwrap();
-        let path = ship.aboard(0).data_dir().join("attachments").join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, hex::decode(content).unwrap()).unwrap();
-    }
+    unpack(include_str!("../../../../../mls-gateway/tests/samples/attachments-1.hex"), &ship.aboard(0));
     ship.cluster.launch().await.unwrap();
     let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "bob").unwrap();
     until_got(&at(&ship.ashore()), &File::of("a picture"), Ok(())).await;
-    shows(&ship.aboard(0), "attachment_backlog_files", 0).await;
+    until_sent(&ship.aboard(0)).await;
     restart(&ship.aboard(0)).await;
     until("the sweep to find it", async || count(&ship.aboard(0), "files") == 0).await;
     until_got(&at(&ship.aboard(0)), &File::of("a picture"), Ok(())).await;

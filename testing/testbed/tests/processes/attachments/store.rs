@@ -137,6 +137,29 @@ async fn a_bucket_is_safe_to_expose() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn neither_of_two_simultaneous_uploads_to_a_bucket_replaces_the_other() {
+    let Ok(weed) = s3::program().inspect_err(|why| eprintln!("S3: SKIPPED, {why}")) else { return };
+    let cluster = prepare(&[]);
+    let s3 = S3::start(weed, &cluster).await.unwrap();
+    cluster.launch().await.unwrap();
+    let [ann, eve] = [(0, "ann"), (1, "eve")]
+        .map(|(at, name)| Caller::new(&cluster, &cluster.gateways()[at], name).unwrap());
+    let mut of_ann = Vec::new();
+    for file in [(); 12].map(|()| File::random(2_000_000)) {
+        if tokio::try_join!(ann.put(&file), eve.put(&file)).unwrap().0 == 201 {
+            of_ann.push(file);
+        }
+    }
+    assert!(!of_ann.is_empty());
+    app(&cluster, 0, "eve").await.delete_account().await.unwrap();
+    let records = async || s3.listing().await.unwrap().matches("owners/").count();
+    until("Eve's uploads to be deleted", async || records().await <= of_ann.len()).await;
+    for file in &of_ann {
+        assert_eq!(ann.get(file).await, Ok(()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn files_leave_the_end_of_a_disk_to_messages() {
     let cluster = prepare(&[]);
     let Some(disk) = Tmpfs::mount(cluster.gateways()[0].data_dir()) else { return };

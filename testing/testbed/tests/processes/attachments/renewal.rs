@@ -1,0 +1,90 @@
+//! A post never leaves with a file that has expired, and nobody but its owner keeps a file alive.
+
+use links::{Cut, Quality};
+use mls_client::app::NewFile;
+use testbed::ship::{Line, SATELLITE, Ship, ShipOptions};
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_post_whose_files_have_expired_while_it_waited_uploads_them_again() {
+    let (line, gateway_args) = (Line::new(true).unwrap(), vec!["--attachment-retain-seconds=20".into()]);
+    let cluster =
+        Cluster::prepare(ClusterOptions { secured: false, gateway_args, ..line.cluster_options(1, 1, 0) })
+            .unwrap();
+    cluster.launch().await.unwrap();
+    let gateway = &cluster.gateways()[0];
+    let ann = cluster.clients().app("ann", &line.open(gateway.address()).unwrap()).await.unwrap();
+    let (bob, file) = (app(&cluster, 0, "bob").await, NewFile::new(vec![7; 100_000], "a.png", "image/png"));
+    let (mut groups, mut posts) = (Vec::new(), Vec::new());
+    for kind in [GroupKind::Mls, GroupKind::Demls, GroupKind::Dimls] {
+        groups.push(with_bob(&ann, &bob, kind).await);
+    }
+    line.up(Quality { bandwidth: 200_000.try_into().ok(), ..SATELLITE }).unwrap();
+    for (group, _) in &groups {
+        posts.push(group.post_files("", vec![file.clone(); 12]).await.unwrap());
+    }
+    for ((group, _), post) in groups.iter().zip(&posts) {
+        until("a first file", async || group.item(post).unwrap().unwrap().upload.unwrap().done > 100_000)
+            .await;
+    }
+    line.cut(Cut::Reset).unwrap();
+    until("the files to expire", async || count(gateway, "files") == 0).await;
+    line.up(Quality::default()).unwrap();
+    ann.retry_now();
+
+    for ((_, theirs), post) in groups.iter().zip(&posts) {
+        until("the post", async || theirs.item(post).unwrap().is_some()).await;
+        for attachment in &theirs.item(post).unwrap().unwrap().attachments {
+            assert!(bob.attachment_store().download(attachment, |_, _| {}).await.unwrap() == file.data);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_owner_renews_a_file_or_brings_it_back_and_neither_doubles_the_quota() {
+    let cluster = prepare(&["retain-seconds=10", "person-bytes=200000"]);
+    cluster.launch().await.unwrap();
+    let at = |gateway: usize, person| Caller::new(&cluster, &cluster.gateways()[gateway], person).unwrap();
+    let (ann, ann_elsewhere, eve) = (at(0, "ann"), at(1, "ann"), at(1, "eve"));
+    let [kept, lapsed] = [(); 2].map(|()| File::random(100_000));
+    until_got(&eve, &kept, refused("404 NOT_FOUND")).await;
+    assert_eq!((ann.put(&kept).await, ann.put(&lapsed).await), (Ok(201), Ok(201)));
+    until("the younger file to expire", async || {
+        _ = ann_elsewhere.renew(&kept, false).await;
+        eve.renew(&lapsed, false).await == refused("410 DELETED")
+    })
+    .await;
+    assert_eq!(
+        (eve.get(&kept).await, at(0, "eve").renew(&lapsed, true).await),
+        (Ok(()), refused("410 DELETED"))
+    );
+    assert_eq!(ann.renew(&lapsed, false).await, refused("404 NOT_FOUND"));
+    assert_eq!((ann.renew(&lapsed, true).await, eve.get(&lapsed).await), (Ok(201), Ok(())));
+
+    app(&cluster, 0, "ann").await.delete_account().await.unwrap();
+    let left =
+        || ["files", "owners", "shared", "expired"].map(|folder| count(&cluster.gateways()[0], folder));
+    until("nothing to name Ann", async || left() == [0; 4]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_has_expired_ashore_crosses_again_for_its_owner() {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
+    for gateway in ship.cluster.gateways() {
+        gateway.service().add_args(["--attachment-retain-seconds=8".to_owned()]);
+    }
+    ship.cluster.launch().await.unwrap();
+    let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "ann").unwrap();
+    let (ashore, aboard, file) = (at(&ship.ashore()), at(&ship.aboard(0)), File::random(5000));
+    aboard.put(&file).await.unwrap();
+    until_got(&ashore, &file, Ok(())).await;
+    until_sent(&ship.aboard(0)).await;
+    ship.line.cut(Cut::Reset).unwrap();
+    until("the site to ask for it", async || aboard.renew(&file, false).await == refused("404 NOT_FOUND"))
+        .await;
+    assert_eq!(aboard.renew(&file, true).await, Ok(201));
+    until_got(&ashore, &file, refused("410 DELETED")).await;
+    ship.line.up(Quality::default()).unwrap();
+    until_got(&ashore, &file, Ok(())).await;
+}
