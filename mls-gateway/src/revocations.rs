@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use concordat_proto::ordering::v1::ReadRestrictionsResponse;
+use futures::{StreamExt, stream::FuturesUnordered};
 use group_log::account::Restriction;
 use tokio::time::sleep;
 
@@ -12,7 +13,7 @@ use crate::{
     limits::{RESTRICTIONS_AT_START, RETRY_PAUSE_MAX},
 };
 
-/// How often a site's gateway without an uplink asks the others.
+/// How often a site's gateway asks the others.
 const NEIGHBOURS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Never returns.
@@ -68,21 +69,27 @@ async fn from_node(directory: &Directory, after: u64) -> ReadRestrictionsRespons
         if let Ok(page) = page {
             return page;
         }
+        if !is_loaded && directory.site.is_some() {
+            // Its neighbours may still answer.
+            loaded.run_until_cancelled(sleep(RESTRICTIONS_AT_START)).await;
+        }
         loaded.cancel();
         sleep(RETRY_PAUSE_MAX).await;
     }
 }
 
-/// Returns once this gateway's uplink is down, and another gateway of its site has newer restrictions.
+/// Returns once another gateway of this site has newer restrictions. This one's uplink can be dead long before that is noticed.
 async fn from_neighbour(directory: &Directory, after: u64) -> ReadRestrictionsResponse {
     loop {
-        sleep(NEIGHBOURS_INTERVAL).await;
-        let Some(paths) = directory.paths.get().filter(|paths| !paths.is_line_up()) else { continue };
-        for neighbour in paths.relay.same_site() {
-            if let Ok(page) = paths.relay.fetch_restrictions(neighbour, after).await
-                && page.last > after
-            {
-                return page;
+        let is_loaded = directory.restrictions.loaded.is_cancelled();
+        sleep(if is_loaded { NEIGHBOURS_INTERVAL } else { RESTRICTIONS_AT_START / 10 }).await;
+        let Some(relay) = directory.paths.get().map(|paths| &paths.relay) else { continue };
+        let mut answers: FuturesUnordered<_> =
+            relay.same_site().into_iter().map(|id| relay.fetch_restrictions(id, after)).collect();
+        while let Some(answer) = answers.next().await {
+            if let Some(page) = answer.ok().filter(|page| page.last > after) {
+                // A node may know more.
+                return ReadRestrictionsResponse { has_more: true, ..page };
             }
         }
     }

@@ -7,8 +7,9 @@ use super::{
     store::{State, Store},
 };
 
-/// An upload is renewed only after this part of the retention time, which bounds the writes.
-const RECENT_DIVISOR: u32 = 10;
+/// An upload's time advances in so many steps for each retention time. That bounds the writes, and gateways that renew it at once write the
+/// same name.
+const STEPS: u32 = 10;
 
 impl Store {
     /// Takes the state of a file for anybody, and returns it for the person who repeats `upload`. If it is unknown, they can send it.
@@ -30,23 +31,25 @@ impl Store {
     /// `None` if the file is somebody else's.
     async fn renew_stored(&self, upload: &Record) -> io::Result<Option<State>> {
         let _adding = self.adding[usize::from(upload.hash[0])].lock().await;
-        let own = self.uploads_by_owner(upload).await?.into_iter();
-        let Some(old) = own.filter(|own| !self.is_over(own)).max_by_key(|own| own.stored_ms) else {
+        let own = self.uploads_by_owner(upload).await?;
+        let Some(&old) = own.iter().filter(|own| !self.is_over(own)).max_by_key(|own| own.stored_ms) else {
             return Ok(None);
         };
-        if self.age(old.stored_ms) < self.lifetime / RECENT_DIVISOR || self.unsent.lock().contains(&old.hash)
-        {
+        let (age, step) = (self.age(old.stored_ms).as_millis(), (self.lifetime / STEPS).as_millis().max(1));
+        if age < step || self.unsent.lock().contains(&old.hash) {
             return Ok(Some(State::Stored(old)));
         }
         // Only the region can renew it, so the site takes it as a new upload.
         if self.is_site {
             return Ok(Some(State::Unknown));
         }
-        let new = Record { stored_ms: self.clock.now_ms(), ..old };
+        let new = Record { stored_ms: old.stored_ms + (age - age % step) as u64, ..old };
         self.backend.mark(&new.owner_key()).await?;
         self.backend.mark(&new.key_in(SHARED)).await?;
-        self.backend.delete(&old.key_in(SHARED)).await?;
-        self.backend.delete(&old.owner_key()).await?;
+        for older in own {
+            self.backend.delete(&older.key_in(SHARED)).await?;
+            self.backend.delete(&older.owner_key()).await?;
+        }
         Ok(Some(State::Stored(new)))
     }
 }

@@ -177,11 +177,14 @@ impl Store {
         Ok(self.uploads_by_owner(record).await?.iter().any(|own| !self.is_over(own)))
     }
 
-    /// When a file arrived here, also if it has been deleted since.
+    /// When a file first arrived here, also if it has been deleted since.
     async fn stored_ms(&self, hash: &Hash) -> io::Result<Option<u64>> {
-        if let Some(record) = self.record(hash).await? {
-            return Ok(Some(record.stored_ms));
-        }
+        let current = self.record(hash).await?.map(|record| record.stored_ms);
+        Ok(current.into_iter().chain(self.formerly_stored_ms(hash).await?).min())
+    }
+
+    /// When a file arrived that was then deleted. Its owner may have brought it back.
+    pub(super) async fn formerly_stored_ms(&self, hash: &Hash) -> io::Result<Option<u64>> {
         match self.first_bytes(&key(DELETED, hash), 8).await {
             // A mark without a time holds against every upload.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(Some(0)),

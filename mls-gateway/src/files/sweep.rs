@@ -144,14 +144,8 @@ impl Store {
                 // A longer retention time does not bring back an upload that was swept.
                 is_needed |= self.backend.has(&other.owner_key()).await?;
             }
-            if !is_needed {
-                self.delete_file(&first).await?;
-            }
+            self.end_upload(record, (!is_needed).then_some(&first)).await?;
             self.ledger.release(record.cost());
-            // After the file, which makes room on a full disk.
-            if !self.is_site && !self.is_erased(record) {
-                self.backend.mark(&record.expired_key()).await?;
-            }
         }
         if further.contains(record) {
             self.backend.delete(&record.key_in(SHARED)).await?;
@@ -159,13 +153,29 @@ impl Store {
         self.backend.delete(&record.owner_key()).await
     }
 
-    /// Only a file's region remembers that it was deleted.
-    async fn delete_file(&self, record: &Record) -> io::Result<()> {
-        let name = key(DELETED, &record.hash);
-        let mark = || self.backend.write(&name, record.stored_ms.to_be_bytes().into());
-        let marked = if self.is_site { Ok(()) } else { mark().await };
-        self.backend.delete(&key(FILES, &record.hash)).await?;
-        // A full disk may have no room for the mark until the file is gone.
-        if marked.is_err() { mark().await } else { Ok(()) }
+    /// With the file's header, deletes the file too.
+    async fn end_upload(&self, upload: &Record, header: Option<&Record>) -> io::Result<()> {
+        let remembered = self.remember(upload, header).await;
+        if header.is_some() {
+            self.backend.delete(&key(FILES, &upload.hash)).await?;
+        }
+        // A full disk may have no room for the marks until the file is gone.
+        if remembered.is_err() { self.remember(upload, header).await } else { Ok(()) }
+    }
+
+    /// Only a file's region remembers what was deleted.
+    async fn remember(&self, upload: &Record, header: Option<&Record>) -> io::Result<()> {
+        if self.is_site {
+            return Ok(());
+        }
+        if let Some(Record { hash, stored_ms, .. }) = header {
+            // A write that has failed leaves a mark without a time.
+            let former =
+                self.formerly_stored_ms(hash).await?.filter(|former| (1..*stored_ms).contains(former));
+            self.backend
+                .write(&key(DELETED, hash), former.unwrap_or(*stored_ms).to_be_bytes().into())
+                .await?;
+        }
+        if self.is_erased(upload) { Ok(()) } else { self.backend.mark(&upload.expired_key()).await }
     }
 }

@@ -88,3 +88,20 @@ async fn a_file_that_has_expired_ashore_crosses_again_for_its_owner() {
     ship.line.up(Quality::default()).unwrap();
     until_got(&ashore, &file, Ok(())).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_at_a_site_is_ignored_although_the_owner_has_since_brought_the_file_back() {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
+    ship.ashore().service().add_args(["--attachment-retain-seconds=8".to_owned()]);
+    ship.cluster.launch().await.unwrap();
+    let at = |gateway: &Gateway, person| Caller::new(&ship.cluster, gateway, person).unwrap();
+    let (ann, eve, file) = (at(&ship.ashore(), "ann"), at(&ship.aboard(0), "eve"), File::random(5000));
+    ann.put(&file).await.unwrap();
+    until_got(&ann, &file, refused("410 DELETED")).await;
+    ship.line.cut(Cut::Reset).unwrap();
+    assert_eq!((eve.put(&file).await, ann.renew(&file, true).await), (Ok(201), Ok(201)));
+    app(&ship.cluster, 0, "ann").await.delete_account().await.unwrap();
+    ship.line.up(Quality::default()).unwrap();
+    until_sent(&ship.aboard(0)).await;
+    assert_eq!(at(&ship.ashore(), "bob").get(&file).await, refused("410 DELETED"));
+}
