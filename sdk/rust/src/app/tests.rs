@@ -157,3 +157,41 @@ async fn a_state_of_version_15_opens_with_its_queued_file() {
     assert_eq!(item.upload, Some(UploadProgress { done: 0, total: 25 }));
     assert_eq!(app.attachment_store().download(&item.attachments[0], |_, _| {}).await.unwrap(), b"a picture");
 }
+
+#[tokio::test]
+async fn deleting_a_post_that_waits_to_be_encrypted_again_queues_a_deletion() {
+    use crate::store::outbox;
+
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("../store/samples/version-11.state")).unwrap();
+    let (group, _) = assert_is_sample(&offline(Store::open(&path).unwrap(), "ann"));
+    let post = group.post("a site has this").await.unwrap();
+    let submit_once = |db: &rusqlite::Connection| {
+        let mut items = outbox::read(db, &group.id)?;
+        items[0].note_first_entry();
+        outbox::write(db, &group.id, &[], &items)
+    };
+    group.app.client().write_timeline(submit_once).unwrap();
+    group.delete_message(&post).await.unwrap();
+    assert!(group.item(&post).unwrap().unwrap().is_deleted);
+    let queued = group.app.client().with_store(|store| outbox::read(store.db(), &group.id)).unwrap();
+    assert!(queued[1].is_deletion());
+}
+
+#[tokio::test]
+async fn a_queued_edit_does_not_upload_the_files_of_its_post() {
+    let app = offline(Store::in_memory().unwrap(), "ann");
+    let new = NewGroup { kind: GroupKind::Dimls, members: vec!["bob".into()], ..NewGroup::default() };
+    let group = app.create(new).await.unwrap();
+    let post = group.post_files("typo", vec![NewFile::new("data", "a", "image/png")]).await.unwrap();
+    group.edit(&post, "text").await.unwrap();
+    let files = app.client().with_store(|store| {
+        let items = crate::store::outbox::read(store.db(), &group.id)?;
+        items
+            .iter()
+            .map(|item| Ok(crate::store::uploads::of_item(store.db(), &group.id, item.id)?.len()))
+            .collect::<Result<Vec<_>, StoreError>>()
+    });
+    assert_eq!(files.unwrap(), [1, 0]);
+}

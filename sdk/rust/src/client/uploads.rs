@@ -33,6 +33,8 @@ const ATTEMPTS: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A confirmation holds for this long. By the wall clock, which also runs while a device sleeps.
 const CONFIRMED_MS: u64 = 10 * 60 * 1000;
+/// At a gateway that cannot confirm files, an upload is repeated after this time.
+const UNCONFIRMED_MS: u64 = 24 * 3600 * 1000;
 const RENEWALS_AT_ONCE: usize = 16;
 
 #[derive(Default)]
@@ -65,7 +67,9 @@ impl Current {
             None if !is_connected => None,
             Some("RATE_LIMITED" | "NO_QUORUM" | "UNAUTHENTICATED" | "DEVICE_REVOKED") => None,
             Some("QUOTA" | "STORE_FULL") => Some(Unsent::NoRoom(error.message.clone())),
-            Some("NO_STORE" | "DELETED" | "TOO_LARGE") => Some(Unsent::NotUploaded(error.message.clone())),
+            Some("DELETED") => Some(Unsent::NotUploaded(
+"its file has expired in a store that cannot renew it; download the file, discard this post, and post it again (DELETED)".into())),
+Some("NO_STORE" | "TOO_LARGE") => Some(Unsent::NotUploaded(error.message.clone())),
             _ if count + 1 >= ATTEMPTS && since.elapsed() >= PATIENCE => Some(Unsent::NotUploaded(format!(
                 "the upload of its file has failed {} times, so retry or discard it: {}",
                 count + 1,
@@ -196,9 +200,12 @@ impl Client {
             let mut failure = Ok(());
             for (file, answer) in some.iter().zip(answers) {
                 match answer.as_ref().map_err(CallError::store_cause) {
-                    // An older gateway takes the request for an empty file, unless the file has expired.
-                    Ok(()) | Err(Some("HASH_MISMATCH")) => self.confirm(group, &file.hash),
-                    Err(Some("NOT_FOUND")) => {
+                    Ok(()) => self.confirm(group, &file.hash),
+                    // An older gateway takes the request for an empty file.
+                    Err(Some("HASH_MISMATCH")) if file.done_ms.abs_diff(now_ms()) < UNCONFIRMED_MS => {
+                        self.confirm(group, &file.hash)
+                    }
+                    Err(Some("NOT_FOUND" | "HASH_MISMATCH")) => {
                         self.write_timeline(|db| uploads::set_done(db, &file.hash, false))?
                     }
                     Err(_) => failure = failure.and(answer),

@@ -104,7 +104,7 @@ pub(crate) fn fail_with_file(
 ) -> Result<(), StoreError> {
     let group = AnyGroupId::Dimls(*dgroup);
     for item in queued(db, dgroup, 0, usize::MAX)? {
-        if super::uploads::of_item(db, &group, item.id)?.iter().any(|file| file.hash == hash) {
+        if item.files().iter().any(|file| hex::encode(&file.hash) == hash) {
             outbox::fail(db, &group, &item, why)?;
         }
     }

@@ -153,6 +153,11 @@ impl OutboxItem {
         EntryId::from_slice(&self.first_entry).ok()
     }
 
+    /// Whether a gateway may have it. One that is cut off can deliver an earlier encryption, which another gateway has since refused.
+    pub(crate) fn is_submitted(&self) -> bool {
+        !self.message.is_empty() || !self.first_entry.is_empty()
+    }
+
     /// Makes the current encryption the first one, unless there was another. Names are left out: repeating one is harmless, and older
     /// clients would not find its flag.
     pub(crate) fn note_first_entry(&mut self) {

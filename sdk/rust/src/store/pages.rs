@@ -105,7 +105,7 @@ impl<'a> Reader<'a> {
                     order: (i64::MAX, OUTBOX.saturating_add(clamp(id))),
                     stage: match failure {
                         Some(why) => Stage::Failed { item: id, why },
-                        None => Stage::Outbox { item: id, is_submitted: !item.message.is_empty() },
+                        None => Stage::Outbox { item: id, is_submitted: item.is_submitted() },
                     },
                     is_quiet: item.flags().has(Flags::QUIET),
                     // An older version did not store the time.

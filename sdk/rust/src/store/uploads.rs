@@ -1,5 +1,5 @@
-//! The encrypted files of queued posts. Every row of the outbox that names such a file is linked to it, and triggers delete the file with the
-//! last of those rows, however that leaves the outbox.
+//! The encrypted files of queued posts. Every post in the outbox that names such a file is linked to it, and triggers delete the file with the
+//! last of those posts, however that leaves the outbox.
 
 use rusqlite::{Connection, params};
 
@@ -13,6 +13,7 @@ pub(crate) struct Upload {
     pub(crate) hash: String,
     pub(crate) size: u32,
     pub(crate) is_done: bool,
+    pub(crate) done_ms: i64,
 }
 
 pub(crate) fn add(db: &Connection, hash: &str, ciphertext: &[u8]) -> Result<(), StoreError> {
@@ -33,6 +34,7 @@ pub(super) fn link(db: &Connection, group: &AnyGroupId, item: &OutboxItem) -> Re
     if !item.message.is_empty()
         || item.is_resend()
         || !db.prepare_cached("SELECT 1 FROM uploads")?.exists([])?
+        || item.decoded().is_some_and(|content| content.replaces.is_some())
     {
         return Ok(());
     }
@@ -48,12 +50,12 @@ pub(super) fn link(db: &Connection, group: &AnyGroupId, item: &OutboxItem) -> Re
 /// The files of an item that is in the outbox and has not failed.
 pub(crate) fn of_item(db: &Connection, group: &AnyGroupId, item: u64) -> Result<Vec<Upload>, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT hash, size, done_ms > 0
+        "SELECT hash, size, done_ms > 0, done_ms
          FROM upload_items CROSS JOIN uploads USING (hash) CROSS JOIN outbox USING (group_id, id)
          WHERE group_id = ?1 AND id = ?2 AND failure IS NULL",
     )?;
     let rows = query.query_map(params![group.key(), signed(item)?], |row| {
-        Ok(Upload { hash: row.get(0)?, size: row.get(1)?, is_done: row.get(2)? })
+        Ok(Upload { hash: row.get(0)?, size: row.get(1)?, is_done: row.get(2)?, done_ms: row.get(3)? })
     })?;
     Ok(rows.collect::<Result<_, _>>()?)
 }

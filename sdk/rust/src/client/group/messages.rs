@@ -135,7 +135,7 @@ impl GroupDriver<'_> {
 
     fn waiting(&self) -> Result<Vec<WaitingMessage>, Error> {
         let describe = |item: &OutboxItem| {
-            let state = if item.message.is_empty() { WaitingState::Queued } else { WaitingState::Submitted };
+            let state = if item.is_submitted() { WaitingState::Submitted } else { WaitingState::Queued };
             WaitingMessage { id: item.id, body: item.body.clone(), state }
         };
         self.with(|work| Ok(work.outbox.iter().filter(|item| item.is_said()).map(describe).collect()))
@@ -144,7 +144,7 @@ impl GroupDriver<'_> {
     pub(crate) fn cancel(&self, id: u64) -> Result<bool, Error> {
         self.with(|work| {
             let is_queued =
-                work.outbox.iter().any(|item| item.id == id && item.is_said() && item.message.is_empty());
+                work.outbox.iter().any(|item| item.id == id && item.is_said() && !item.is_submitted());
             Ok(is_queued && work.take_item(id).is_some())
         })
     }
@@ -200,7 +200,7 @@ impl GroupDriver<'_> {
         let fail = |_: &str, why: &_| {
             self.with(|work| {
                 // A gateway may have an earlier encryption, so the user must not be told that it is not sent.
-                if work.outbox.iter().any(|own| own.id == item && own.first_entry().is_some()) {
+                if work.outbox.iter().any(|own| own.id == item && own.is_submitted()) {
                     run.uploaded = Some(item);
                 } else if let Some(item) = work.take_item(item) {
                     work.fail_with_actions(item, why);
