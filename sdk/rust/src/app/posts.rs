@@ -171,6 +171,13 @@ impl Group {
             if !failed.iter().any(|failed| failed.header.id == message.header.id) {
                 continue;
             }
+            let deletes_it = |other: &Message| {
+                other.header.kind == Kind::Deletion && other.header.target_id() == Some(message.header.id)
+            };
+            if failed.iter().any(deletes_it) {
+                self.take_back(&message)?;
+                continue;
+            }
             let new_id = match content {
                 None => group.queue(message.body.clone(), message.is_quiet).map(|_| None)?,
                 Some(content) => Some(group.write(content, message.is_quiet)?),

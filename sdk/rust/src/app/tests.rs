@@ -159,7 +159,7 @@ async fn a_state_of_version_15_opens_with_its_queued_file() {
 }
 
 #[tokio::test]
-async fn deleting_a_post_that_waits_to_be_encrypted_again_queues_a_deletion() {
+async fn deleting_a_post_that_waits_to_be_encrypted_again_leaves_only_its_deletion() {
     use crate::store::outbox;
 
     let folder = tempfile::tempdir().unwrap();
@@ -174,9 +174,8 @@ async fn deleting_a_post_that_waits_to_be_encrypted_again_queues_a_deletion() {
     };
     group.app.client().write_timeline(submit_once).unwrap();
     group.delete_message(&post).await.unwrap();
-    assert!(group.item(&post).unwrap().unwrap().is_deleted);
     let queued = group.app.client().with_store(|store| outbox::read(store.db(), &group.id)).unwrap();
-    assert!(queued[1].is_deletion());
+    assert!(matches!(&queued[..], [only] if only.is_deletion()));
 }
 
 #[tokio::test]

@@ -36,6 +36,7 @@ const CONFIRMED_MS: u64 = 10 * 60 * 1000;
 /// At a gateway that cannot confirm files, an upload is repeated after this time.
 const UNCONFIRMED_MS: u64 = 24 * 3600 * 1000;
 const RENEWALS_AT_ONCE: usize = 16;
+const NOT_RENEWED: &str = "its file has expired in a store that cannot renew it; download the file, discard this post, and post it again (DELETED)";
 
 #[derive(Default)]
 pub(super) struct UploadsState {
@@ -67,9 +68,8 @@ impl Current {
             None if !is_connected => None,
             Some("RATE_LIMITED" | "NO_QUORUM" | "UNAUTHENTICATED" | "DEVICE_REVOKED") => None,
             Some("QUOTA" | "STORE_FULL") => Some(Unsent::NoRoom(error.message.clone())),
-            Some("DELETED") => Some(Unsent::NotUploaded(
-"its file has expired in a store that cannot renew it; download the file, discard this post, and post it again (DELETED)".into())),
-Some("NO_STORE" | "TOO_LARGE") => Some(Unsent::NotUploaded(error.message.clone())),
+            Some("DELETED") => Some(Unsent::NotUploaded(NOT_RENEWED.into())),
+            Some("NO_STORE" | "TOO_LARGE") => Some(Unsent::NotUploaded(error.message.clone())),
             _ if count + 1 >= ATTEMPTS && since.elapsed() >= PATIENCE => Some(Unsent::NotUploaded(format!(
                 "the upload of its file has failed {} times, so retry or discard it: {}",
                 count + 1,

@@ -10,7 +10,10 @@ use mls_client::{
     },
     dimls::{Policy, Session, remote::Remote},
 };
-use simulation::{wire::CLIENTS, world::gateway_party};
+use simulation::{
+    wire::{CLIENTS, Way},
+    world::gateway_party,
+};
 use tokio::time::sleep;
 
 use crate::{
@@ -286,5 +289,37 @@ fn a_dimls_message_that_can_never_be_sent_fails_visibly() {
         assert_eq!(group.flush().await.unwrap_err().reason, ErrorReason::NotAMember);
         assert_eq!(group.item(&post).unwrap().unwrap().failure.unwrap().reason, ErrorReason::NotAMember);
         assert_eq!(group.post("again").await.unwrap_err().reason, ErrorReason::NotAMember);
+    });
+}
+
+#[test]
+fn a_post_that_is_deleted_after_a_lost_submission_is_never_encrypted_again() {
+    at_three_sites(async |service| {
+        let [ann, bob, cid, dee] = people(service, ["ann", "bob", "cid", "dee"]).await;
+        let apps = [ann, bob, cid];
+        for kind in [GroupKind::Mls, GroupKind::Demls] {
+            let [ann, bob, _] = &gather(&apps, kind).await;
+            // The submission is still on its way when the connection breaks.
+            let slow = Way { delay: Duration::from_secs(1), jitter: Duration::ZERO };
+            service.world.wire().set_way(CLIENTS, gateway_party(1), Some(slow));
+            let post = ann.post("a mistake").await.unwrap();
+            until("its submission", || ann.waiting().unwrap()[0].state == "submitted").await;
+            offline(service, async {
+                ann.delete_message(&post).await.unwrap();
+                // Both changes stay queued.
+                _ = tokio::time::timeout(Duration::from_secs(1), ann.remove(&["cid"])).await;
+                _ = tokio::time::timeout(Duration::from_secs(1), ann.invite(&["dee"])).await;
+                for _ in 0..10 {
+                    bob.update().await.unwrap();
+                }
+            })
+            .await;
+            let dee = join(&dee, ann).await;
+            ann.post("welcome").await.unwrap();
+            for group in [ann, bob, &dee] {
+                until("the next post", || texts(group).contains(&"welcome".into())).await;
+                assert_eq!(texts(group), ["welcome"], "{kind:?}");
+            }
+        }
     });
 }

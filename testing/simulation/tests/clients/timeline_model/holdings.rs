@@ -241,6 +241,15 @@ impl Holdings {
         self.keep(ledger, said, body, None, Where::Stream);
     }
 
+    /// Whether this device has written a deletion of a message, or of the one that it edits.
+    fn has_deleted(&self, said: &Said) -> bool {
+        let id = if let Kind::Edit { target, .. } = &said.kind { target } else { &said.id };
+        let mut all = self.unsent.iter().map(|own| &own.said).chain(self.held.iter().map(|held| &held.said));
+        all.any(|own| {
+            own.sender == self.device && matches!(&own.kind, Kind::Deletion { target, .. } if target == id)
+        })
+    }
+
     /// Compares a group's outbox with the last look at it. What has left it unsent was taken back by the user, or has failed.
     pub(super) fn see_outbox(
         &mut self,
@@ -271,7 +280,7 @@ impl Holdings {
                     stay: None,
                     verdict: None,
                 });
-            } else {
+            } else if has_ended || !self.has_deleted(&gone.said) {
                 let is_direct = pair(&ledger.conversations[group]).is_some();
                 assert!(
                     has_ended || is_direct,

@@ -83,6 +83,7 @@ impl<'a> Work<'a> {
             self.note_admins()?;
         }
         self.tell_name();
+        self.drop_if_deleted(db)?;
         self.queue_resend(db)?;
         for (item, why) in &self.failed {
             crate::store::outbox::keep_failing(db, &(&self.group).into(), item, why)?;

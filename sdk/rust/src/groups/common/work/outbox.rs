@@ -18,9 +18,9 @@ use crate::{
     limits::{MAX_BODY_BYTES, MAX_OUTBOX_MESSAGES},
     model::{
         CallError,
-        timeline::{Unsent, direct},
+        timeline::{Header, Kind, Unsent, direct},
     },
-    store::{OutboxItem, OutboxKind, Status, messages, outbox::Special},
+    store::{OutboxItem, OutboxKind, Status, messages, outbox::Special, rows::Rows, timeline},
 };
 
 impl Work<'_> {
@@ -102,6 +102,33 @@ impl Base {
     /// Adds own messages that have left the outbox to the failed ones.
     pub(crate) fn note_failed(&mut self, items: Vec<OutboxItem>, why: &Unsent) {
         self.failed.extend(items.into_iter().map(|item| (item, why.clone())));
+    }
+
+    /// A message that was deleted after its submission is not encrypted again, and neither is its edit. The deletion can overtake it, so a
+    /// member who joins between the two would keep it. Only the first message can have been submitted.
+    pub(super) fn drop_if_deleted(&mut self, db: &Connection) -> Result<(), Error> {
+        let first = self.outbox.iter().find(|item| item.is_said());
+        let first = first.filter(|item| {
+            item.message.is_empty() && self.record.status == Status::Active && !item.is_deletion()
+        });
+        let Some((item, content)) = first.and_then(|item| Some((item, item.decoded()?))) else {
+            return Ok(());
+        };
+        let (group, me) = ((&self.group).into(), timeline::own_id(db)?);
+        let id = content.replaces.unwrap_or_else(|| Header::of(&group, &me, &item.body).id);
+        let mut deletions = self
+            .outbox
+            .iter()
+            .filter(|other| other.special == Some(Special::QuietContent) && other.is_deletion());
+        if deletions.any(|deletion| deletion.decoded().is_some_and(|deletion| deletion.replaces == Some(id)))
+            || Rows::of(db, &group)?
+                .about(&id, Kind::Deletion)?
+                .iter()
+                .any(|deletion| deletion.sender == me && !deletion.is_void)
+        {
+            self.take_item(item.id);
+        }
+        Ok(())
     }
 
     /// Moves the next message that has to be sent again into the outbox. One at a time, because every operation loads the whole outbox.
