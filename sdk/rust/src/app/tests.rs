@@ -159,14 +159,16 @@ async fn a_state_of_version_15_opens_with_its_queued_file() {
 }
 
 #[tokio::test]
-async fn deleting_a_post_that_waits_to_be_encrypted_again_leaves_only_its_deletion() {
+async fn deleting_a_post_that_waits_to_be_encrypted_again_cancels_its_upload_and_keeps_its_item() {
     use crate::store::outbox;
 
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state");
     fs::write(&path, include_bytes!("../store/samples/version-11.state")).unwrap();
     let (group, _) = assert_is_sample(&offline(Store::open(&path).unwrap(), "ann"));
-    let post = group.post("a site has this").await.unwrap();
+    let post =
+        group.post_files("a site has this", vec![NewFile::new("data", "a", "image/png")]).await.unwrap();
+    let file = group.item(&post).unwrap().unwrap().attachments.remove(0);
     let submit_once = |db: &rusqlite::Connection| {
         let mut items = outbox::read(db, &group.id)?;
         items[0].note_first_entry();
@@ -175,7 +177,8 @@ async fn deleting_a_post_that_waits_to_be_encrypted_again_leaves_only_its_deleti
     group.app.client().write_timeline(submit_once).unwrap();
     group.delete_message(&post).await.unwrap();
     let queued = group.app.client().with_store(|store| outbox::read(store.db(), &group.id)).unwrap();
-    assert!(matches!(&queued[..], [only] if only.is_deletion()));
+    assert!(queued[1].is_deletion() && group.item(&post).unwrap().unwrap().is_deleted);
+    assert_eq!(group.app.queued_file(&file).unwrap(), None);
 }
 
 #[tokio::test]

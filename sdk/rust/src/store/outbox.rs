@@ -10,7 +10,7 @@ use crate::{
     content::Body,
     limits::{MAX_ACTION_BYTES, MAX_FAILED_MESSAGES},
     model::{
-        AnyGroupId, StoreError, hexed,
+        AnyGroupId, MessageId, StoreError, hexed,
         timeline::{Erased, Shown, Unsent},
     },
 };
@@ -109,6 +109,21 @@ impl OutboxItem {
     /// Its MIMI content, unless it is plain.
     pub(crate) fn decoded(&self) -> Option<crate::content::Content> {
         self.flags().has(Flags::CONTENT).then(|| crate::content::Content::decode(&self.body).ok())?
+    }
+
+    /// The id of its MIMI content.
+    pub(crate) fn message_id(&self) -> Option<MessageId> {
+        let content = self.decoded()?;
+        let (sender, room) = (content.sender_uri.unwrap_or_default(), content.room_uri.unwrap_or_default());
+        Some(crate::content::message_id(&sender, &room, &self.body, &content.salt))
+    }
+
+    /// Of a new message that is not encrypted: the id whose deletion makes it needless. For an edit, that is its target.
+    pub(crate) fn deletable_as(&self) -> Option<MessageId> {
+        if !self.is_said() || !self.message.is_empty() || self.is_deletion() {
+            return None;
+        }
+        self.decoded()?.replaces.or_else(|| self.message_id())
     }
 
     /// The attachments that it names.

@@ -47,6 +47,15 @@ pub(super) fn link(db: &Connection, group: &AnyGroupId, item: &OutboxItem) -> Re
     Ok(())
 }
 
+/// Cancels the uploads of an item that stays in the outbox.
+pub(crate) fn unlink(db: &Connection, group: &AnyGroupId, item: u64) -> Result<(), StoreError> {
+    db.execute(
+        "DELETE FROM upload_items WHERE group_id = ?1 AND id = ?2",
+        params![group.key(), signed(item)?],
+    )?;
+    Ok(())
+}
+
 /// The files of an item that is in the outbox and has not failed.
 pub(crate) fn of_item(db: &Connection, group: &AnyGroupId, item: u64) -> Result<Vec<Upload>, StoreError> {
     let mut query = db.prepare_cached(

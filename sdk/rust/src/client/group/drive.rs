@@ -261,7 +261,8 @@ impl GroupDriver<'_> {
             },
             first_item: first.map(|(item, precedes_removals)| FirstItem {
                 precedes_removals: precedes_removals && run.revocation_requests <= REQUESTS_PER_REVOCATION,
-                id: item.id,
+                // A deletion that replaces the first message also has its place among the changes.
+                id: work.outbox.first().filter(|_| !precedes_removals).unwrap_or(item).id,
                 is_encrypted: !item.message.is_empty(),
                 is_proposal: !item.is_message(),
                 is_repeated_name: work.outbox.iter().all(OutboxItem::is_name),

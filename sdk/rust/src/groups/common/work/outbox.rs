@@ -7,7 +7,6 @@ use rusqlite::Connection;
 
 use super::{Base, Work};
 use crate::{
-    content,
     error::Error,
     event::EventKind,
     groups::{
@@ -18,9 +17,9 @@ use crate::{
     limits::{MAX_BODY_BYTES, MAX_OUTBOX_MESSAGES},
     model::{
         CallError,
-        timeline::{Header, Kind, Unsent, direct},
+        timeline::{Kind, Unsent, direct},
     },
-    store::{OutboxItem, OutboxKind, Status, messages, outbox::Special, rows::Rows, timeline},
+    store::{OutboxItem, OutboxKind, Status, messages, outbox::Special, rows::Rows, timeline, uploads},
 };
 
 impl Work<'_> {
@@ -90,7 +89,16 @@ impl Base {
             removals.map(|intent| if intent.is_by_user() && !intent.is_repeat { intent.id } else { 0 }).min();
         let deletion = first_removal
             .and_then(|removal| self.outbox.iter().find(|item| item.id < removal && item.is_deletion()));
-        deletion.map(|item| (item, true)).or(self.outbox.first().map(|item| (item, false)))
+        let first = || self.outbox.first().map(|first| (self.deletion_of(first).unwrap_or(first), false));
+        deletion.map(|item| (item, true)).or_else(first)
+    }
+
+    /// The queued deletion that is sent in place of a message which would have to be encrypted again.
+    fn deletion_of(&self, item: &OutboxItem) -> Option<&OutboxItem> {
+        let quiet = self.outbox.iter().filter(|other| other.special == Some(Special::QuietContent));
+        let mut deletions = quiet.filter(|other| other.is_deletion()).peekable();
+        let id = deletions.peek().and_then(|_| item.deletable_as())?;
+        deletions.find(|deletion| deletion.decoded().is_some_and(|deletion| deletion.replaces == Some(id)))
     }
 
     /// Moves the user's messages that match from the outbox to the failed ones.
@@ -105,26 +113,24 @@ impl Base {
     }
 
     /// A message that was deleted after its submission is not encrypted again, and neither is its edit. The deletion can overtake it, so a
-    /// member who joins between the two would keep it. Only the first message can have been submitted.
+    /// member who joins between the two would keep it. It stays until the deletion is sent, whose failure the user would otherwise not see.
     pub(super) fn drop_if_deleted(&mut self, db: &Connection) -> Result<(), Error> {
+        // No other can have been submitted.
         let first = self.outbox.iter().find(|item| item.is_said());
-        let first = first.filter(|item| {
-            item.message.is_empty() && self.record.status == Status::Active && !item.is_deletion()
-        });
-        let Some((item, content)) = first.and_then(|item| Some((item, item.decoded()?))) else {
+        let Some((item, id)) = first.and_then(|item| Some((item, item.deletable_as()?))) else {
             return Ok(());
         };
-        let (group, me) = ((&self.group).into(), timeline::own_id(db)?);
-        let id = content.replaces.unwrap_or_else(|| Header::of(&group, &me, &item.body).id);
-        let mut deletions = self
-            .outbox
-            .iter()
-            .filter(|other| other.special == Some(Special::QuietContent) && other.is_deletion());
-        if deletions.any(|deletion| deletion.decoded().is_some_and(|deletion| deletion.replaces == Some(id)))
-            || Rows::of(db, &group)?
-                .about(&id, Kind::Deletion)?
-                .iter()
-                .any(|deletion| deletion.sender == me && !deletion.is_void)
+        let group = (&self.group).into();
+        if self.deletion_of(item).is_some() {
+            return Ok(uploads::unlink(db, &group, item.id)?);
+        }
+        let (me, sent) = (timeline::own_id(db)?, Rows::of(db, &group)?.about(&id, Kind::Deletion)?);
+        if sent.iter().any(|deletion| deletion.sender == me && !deletion.is_void)
+            || self.messages.iter().any(|new| {
+                new.header.kind == Kind::Deletion
+                    && new.header.target_id() == Some(id)
+                    && new.message.item.is_some()
+            })
         {
             self.take_item(item.id);
         }
@@ -248,11 +254,7 @@ impl Base {
 
     /// An edit of a message that was not sent would reveal its text.
     pub(crate) fn fail_with_actions(&mut self, item: OutboxItem, why: &Unsent) {
-        let id = item.decoded().map(|content| {
-            let (sender, room) =
-                (content.sender_uri.unwrap_or_default(), content.room_uri.unwrap_or_default());
-            content::message_id(&sender, &room, &item.body, &content.salt)
-        });
+        let id = item.message_id();
         self.note_failed(vec![item], why);
         self.fail_messages(
             |action| action.decoded().is_some_and(|action| id.is_some() && action.replaces == id),
