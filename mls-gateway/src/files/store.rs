@@ -313,10 +313,12 @@ impl Store {
         // First, so that no crash leaves a file that the sweep does not find.
         self.backend.mark(&record.owner_key()).await?;
         // Another gateway may be writing the same file to a bucket, and the last header stays.
-        if !self.bucket_id.is_empty() {
-            self.backend.mark(&record.key_in(SHARED)).await?;
-        }
-        let put = self.backend.put(&key(FILES, &record.hash), &spooled, HEADER_BYTES + record.size).await;
+        let sharing = async {
+            if self.bucket_id.is_empty() { Ok(()) } else { self.backend.mark(&record.key_in(SHARED)).await }
+        };
+        let name = key(FILES, &record.hash);
+        let (put, shared) =
+            tokio::join!(self.backend.put(&name, &spooled, HEADER_BYTES + record.size), sharing);
         tokio::task::spawn_blocking(move || drop(spooled));
         // After a timeout the file may still appear.
         if put.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut)
@@ -327,6 +329,6 @@ impl Store {
         }
         room.is_stored = put.is_ok();
         drop(room);
-        Ok(put?)
+        Ok(put.and(shared)?)
     }
 }
