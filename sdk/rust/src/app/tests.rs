@@ -175,6 +175,9 @@ async fn deleting_a_post_that_waits_to_be_encrypted_again_cancels_its_upload_and
         outbox::write(db, &group.id, &[], &items)
     };
     group.app.client().write_timeline(submit_once).unwrap();
+    // The client has cached its outbox.
+    drop(group);
+    let group = offline(Store::open(&path).unwrap(), "ann").groups().unwrap().remove(0);
     group.delete_message(&post).await.unwrap();
     let queued = group.app.client().with_store(|store| outbox::read(store.db(), &group.id)).unwrap();
     assert!(queued[1].is_deletion() && group.item(&post).unwrap().unwrap().is_deleted);
