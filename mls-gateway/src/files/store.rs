@@ -156,7 +156,7 @@ impl Store {
         header.map(|header| Record::from_header(*hash, &header)).transpose()
     }
 
-    /// The uploads of a file besides the one in its header, and in a bucket that one too.
+    /// Lists the uploads of a file in `shared`. In a bucket, they include the upload that the header names.
     pub(super) async fn further_uploads(&self, hash: &Hash) -> io::Result<Vec<Record>> {
         self.uploads_in(SHARED, hash).await
     }
