@@ -81,9 +81,11 @@ impl Parts {
             return Err(Refusal::deleted());
         }
         if room.is_none() {
-            let is_there = match source {
-                Source::Site => store.has_from_owner(record).await?,
-                _ => matches!(store.state(&record.hash).await?, State::Stored(_)),
+            // A site's upload, and one that is repeated after its expiry, count beside that of another person.
+            let is_there = if source == Source::Site || store.backend.has(&record.expired_key()).await? {
+                store.has_from_owner(record).await?
+            } else {
+                matches!(store.state(&record.hash).await?, State::Stored(_))
             };
             if is_there {
                 return Ok(record.size);

@@ -14,21 +14,21 @@ const STEPS: u32 = 10;
 impl Store {
     /// Takes the state of a file for anybody, and returns it for the person who repeats `upload`. If it is unknown, they can send it.
     pub(super) async fn renew(&self, upload: &Record, state: State) -> io::Result<State> {
-        match state {
-            _ if self.is_erased(upload) => Ok(state),
-            State::Stored(_) => Ok(self.renew_stored(upload).await?.unwrap_or(state)),
-            State::Deleted => {
-                // It has stopped counting against the quota, so it cannot simply continue.
-                for unswept in self.uploads_by_owner(upload).await?.iter().filter(|own| self.is_over(own)) {
-                    self.delete(unswept).await?;
-                }
-                Ok(if self.backend.has(&upload.expired_key()).await? { State::Unknown } else { state })
-            }
-            _ => Ok(state),
+        if self.is_erased(upload) || !matches!(state, State::Stored(_) | State::Deleted) {
+            return Ok(state);
         }
+        if let Some(renewed) = self.renew_stored(upload).await? {
+            return Ok(renewed);
+        }
+        // It has stopped counting against the quota, so it cannot simply continue.
+        for unswept in self.uploads_by_owner(upload).await?.iter().filter(|own| self.is_over(own)) {
+            self.delete(unswept).await?;
+        }
+        // Also if somebody else's upload keeps the file, because that may be about to expire.
+        Ok(if self.backend.has(&upload.expired_key()).await? { State::Unknown } else { state })
     }
 
-    /// `None` if the file is somebody else's.
+    /// `None` if this person has no current upload of the file.
     async fn renew_stored(&self, upload: &Record) -> io::Result<Option<State>> {
         let _adding = self.adding[usize::from(upload.hash[0])].lock().await;
         let own = self.uploads_by_owner(upload).await?;

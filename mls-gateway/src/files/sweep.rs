@@ -144,8 +144,11 @@ impl Store {
                 // A longer retention time does not bring back an upload that was swept.
                 is_needed |= self.backend.has(&other.owner_key()).await?;
             }
-            self.end_upload(record, (!is_needed).then_some(&first)).await?;
-            self.ledger.release(record.cost());
+            // While another upload keeps the file, its header goes on naming one that was deleted.
+            if !is_needed || self.backend.has(&record.owner_key()).await? {
+                self.end_upload(record, (!is_needed).then_some(&first)).await?;
+                self.ledger.release(record.cost());
+            }
         }
         if further.contains(record) {
             self.backend.delete(&record.key_in(SHARED)).await?;

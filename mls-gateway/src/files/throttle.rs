@@ -14,6 +14,8 @@ const PERSON_TRANSFERS_MAX: usize = 64;
 const BURST: Duration = Duration::from_secs(16);
 /// What a request counts as, besides its file.
 const REQUEST_BYTES: u64 = 64 * 1024;
+/// At a low rate it counts as less, or a post with many small files could not renew them between two interruptions.
+const REQUEST_TIME_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Direction {
@@ -25,6 +27,12 @@ struct Usage {
     transfers: usize,
     /// When all bytes so far would have passed at the allowed rate.
     paid_at: Instant,
+}
+
+impl Usage {
+    fn add(&mut self, time: Duration, now: Instant) {
+        self.paid_at = self.paid_at.max(now) + time;
+    }
 }
 
 #[derive(Default)]
@@ -68,7 +76,7 @@ impl Throttle {
             ));
         }
         self.check(usage, now)?;
-        self.add(usage, REQUEST_BYTES, now);
+        usage.add(self.request_time(), now);
         usage.transfers += 1;
         state.transfers += 1;
         Ok(Slot { throttle: Arc::clone(self), key })
@@ -85,8 +93,8 @@ impl Throttle {
         })
     }
 
-    fn add(&self, usage: &mut Usage, bytes: u64, now: Instant) {
-        usage.paid_at = usage.paid_at.max(now) + self.time_of(bytes);
+    fn request_time(&self) -> Duration {
+        self.time_of(REQUEST_BYTES).min(REQUEST_TIME_MAX)
     }
 }
 
@@ -95,8 +103,8 @@ impl Slot {
     pub(super) fn charge(&self, bytes: u64) -> Result<(), Refusal> {
         let (throttle, now) = (&self.throttle, Instant::now());
         if let Some(usage) = throttle.state.lock().people.get_mut(&self.key) {
-            throttle.check(usage, now + throttle.time_of(REQUEST_BYTES))?;
-            throttle.add(usage, bytes, now);
+            throttle.check(usage, now + throttle.request_time())?;
+            usage.add(throttle.time_of(bytes), now);
         }
         Ok(())
     }
@@ -113,6 +121,13 @@ impl Drop for Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_low_rate_still_allows_a_burst_of_requests_without_a_body() {
+        let throttle = Arc::new(Throttle::new(16_000));
+        let renew = || throttle.admit([1; 16], Direction::Up)?.charge(0);
+        assert_eq!((0..1000).filter(|_| renew().is_ok()).count(), 160);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn parallel_requests_do_not_exceed_the_rate_and_slow_nobody_else() {

@@ -1,5 +1,9 @@
 //! A post never leaves with a file that has expired, and nobody but its owner keeps a file alive.
 
+use std::convert::Infallible;
+
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use links::{Cut, Quality};
 use mls_client::app::NewFile;
 use testbed::ship::{Line, SATELLITE, Ship, ShipOptions};
@@ -104,4 +108,43 @@ async fn an_upload_at_a_site_is_ignored_although_the_owner_has_since_brought_the
     ship.line.up(Quality::default()).unwrap();
     until_sent(&ship.aboard(0)).await;
     assert_eq!(at(&ship.ashore(), "bob").get(&file).await, refused("410 DELETED"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_upload_is_released_once_and_can_be_repeated_beside_that_of_another_person() {
+    let gateway_args = ["retain-seconds=10", "store-bytes=250000", "person-bytes=250000"]
+        .map(|flag| format!("--attachment-{flag}"))
+        .into();
+    let cluster =
+        Cluster::prepare(ClusterOptions { nodes: 1, gateways: 2, gateway_args, ..ClusterOptions::default() })
+            .unwrap();
+    let [store, diskless] = &cluster.gateways()[..] else { panic!() };
+    store.service().add_args([format!("--data-dir={}", store.data_dir().display())]);
+    cluster.launch().await.unwrap();
+    let at = |gateway: &Gateway, person| Caller::new(&cluster, gateway, person).unwrap();
+    let (ann, eve, file) = (at(diskless, "ann"), at(store, "eve"), File::random(100_000));
+    until_got(&ann, &file, refused("404 NOT_FOUND")).await;
+
+    // Eve's upload begins first and ends last, so both count, and the header names Ann.
+    let (send, frames) = futures::channel::mpsc::unbounded::<Result<_, Infallible>>();
+    let body = tonic::body::Body::new(StreamBody::new(frames));
+    let uploads = tokio::join!(eve.put_body(&file.hash, file.data.len(), body), async {
+        until("Eve's upload", async || count(store, "spool") == 1).await;
+        let stored = at(store, "ann").put(&file).await;
+        send.unbounded_send(Ok(Frame::data(file.data.clone()))).unwrap();
+        drop(send);
+        stored
+    });
+    assert_eq!(uploads, (Ok(201), Ok(201)));
+    until("Ann's upload to expire", async || {
+        assert_eq!(eve.renew(&file, false).await, Ok(204));
+        count(store, "expired") == 1
+    })
+    .await;
+
+    for _ in 0..3 {
+        assert_eq!(ann.renew(&file, false).await, refused("404 NOT_FOUND"));
+    }
+    assert_eq!(at(store, "bob").put(&File::random(200_000)).await, refused("507 STORE_FULL"));
+    assert_eq!((ann.renew(&file, true).await, ann.renew(&file, false).await), (Ok(201), Ok(204)));
 }
