@@ -112,7 +112,7 @@ impl Client {
                 .get(group)
                 .filter(|current| current.hash == file.hash)
                 .map_or(0, |current| current.sent);
-            (if file.is_done { file.size.into() } else { sent }, u64::from(file.size))
+            (if file.done_ms.is_some() { file.size.into() } else { sent }, u64::from(file.size))
         });
         Ok(each.reduce(|all, file| (all.0 + file.0, all.1 + file.1)))
     }
@@ -148,7 +148,7 @@ impl Client {
             });
             files.retain(|file| !confirmed.contains_key(&file.hash));
         }
-        files.sort_by_key(|file| file.is_done);
+        files.sort_by_key(|file| file.done_ms.is_some());
         Ok(files)
     }
 
@@ -165,13 +165,16 @@ impl Client {
     ) -> Result<(), Error> {
         let _turn = self.current_upload(group, |current| Arc::clone(&current.turn)).lock_owned().await;
         let files = self.missing_files(group, item)?;
-        let Some(Upload { hash, is_done, .. }) = files.first() else { return Ok(()) };
+        let Some(Upload { hash, done_ms, .. }) = files.first() else { return Ok(()) };
         self.current_upload(group, |current| {
             current.failures.take_if(|_| current.hash != *hash);
             (current.hash, current.sent) = (hash.clone(), 0);
         });
-        let tried =
-            if *is_done { self.renew(group, &files).await } else { self.transfer(group, item, hash).await };
+        let tried = if done_ms.is_some() {
+            self.renew(group, &files).await
+        } else {
+            self.transfer(group, item, hash).await
+        };
         let mut error = match tried {
             Err(Error::Call(error)) => error,
             ended => return ended,
@@ -202,7 +205,9 @@ impl Client {
                 match answer.as_ref().map_err(CallError::store_cause) {
                     Ok(()) => self.confirm(group, &file.hash),
                     // An older gateway takes the request for an empty file.
-                    Err(Some("HASH_MISMATCH")) if file.done_ms.abs_diff(now_ms()) < UNCONFIRMED_MS => {
+                    Err(Some("HASH_MISMATCH"))
+                        if file.done_ms.is_some_and(|at| at.abs_diff(now_ms()) < UNCONFIRMED_MS) =>
+                    {
                         self.confirm(group, &file.hash)
                     }
                     Err(Some("NOT_FOUND" | "HASH_MISMATCH")) => {

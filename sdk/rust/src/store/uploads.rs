@@ -12,8 +12,8 @@ const CHUNK_BYTES: usize = 256 * 1024;
 pub(crate) struct Upload {
     pub(crate) hash: String,
     pub(crate) size: u32,
-    pub(crate) is_done: bool,
-    pub(crate) done_ms: i64,
+    /// When it was uploaded.
+    pub(crate) done_ms: Option<i64>,
 }
 
 pub(crate) fn add(db: &Connection, hash: &str, ciphertext: &[u8]) -> Result<(), StoreError> {
@@ -59,12 +59,12 @@ pub(crate) fn unlink(db: &Connection, group: &AnyGroupId, item: u64) -> Result<(
 /// The files of an item that is in the outbox and has not failed.
 pub(crate) fn of_item(db: &Connection, group: &AnyGroupId, item: u64) -> Result<Vec<Upload>, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT hash, size, done_ms > 0, done_ms
+        "SELECT hash, size, nullif(done_ms, 0)
          FROM upload_items CROSS JOIN uploads USING (hash) CROSS JOIN outbox USING (group_id, id)
          WHERE group_id = ?1 AND id = ?2 AND failure IS NULL",
     )?;
     let rows = query.query_map(params![group.key(), signed(item)?], |row| {
-        Ok(Upload { hash: row.get(0)?, size: row.get(1)?, is_done: row.get(2)?, done_ms: row.get(3)? })
+        Ok(Upload { hash: row.get(0)?, size: row.get(1)?, done_ms: row.get(2)? })
     })?;
     Ok(rows.collect::<Result<_, _>>()?)
 }
