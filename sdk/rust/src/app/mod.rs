@@ -31,6 +31,7 @@ mod conversations;
 mod diff;
 mod error;
 mod events;
+mod failures;
 mod files;
 mod foreground;
 mod group;

@@ -1,6 +1,6 @@
 //! Writing to a timeline: posts, reactions, edits and deletions. Each call stores its message and returns, so all of them work offline.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use group_log::roles::Role;
 
@@ -11,7 +11,7 @@ use super::{
 use crate::{
     AnyGroupId, MessageId,
     client::Scope,
-    content::{self, Body, Content, Expiration, Part},
+    content::{Body, Content, Expiration, Part},
     limits::{MAX_EXPIRY, MAX_REACTION_BYTES},
     model::timeline::{
         Header, Kind, Message, Reference, Stage, compose, direct, is_reaction, last_edit, next_version,
@@ -20,7 +20,6 @@ use crate::{
     store::{
         outbox::{self, Special},
         pages::Reader,
-        timeline,
     },
 };
 
@@ -160,84 +159,10 @@ impl Group {
         for about_it in &unsent {
             self.take_back(about_it)?;
         }
-        self.retract(&message, Part::RENDER).await
-    }
-
-    /// Queues again what has failed of the item with this id: the message itself, or this device's edits, deletion and reactions. A message
-    /// gets a new id if its direct conversation continues in another group.
-    pub async fn retry(&self, id: &str) -> Result<(), Error> {
-        let (failed, group) = (self.failed(id)?, self.recipient()?);
-        for (message, content) in self.read(|timeline| group.rewrite_failed(&timeline.reader))? {
-            if !failed.iter().any(|failed| failed.header.id == message.header.id) {
-                continue;
-            }
-            let deletes_it = |other: &Message| {
-                other.header.kind == Kind::Deletion && other.header.target_id() == Some(message.header.id)
-            };
-            if failed.iter().any(deletes_it) {
-                self.take_back(&message)?;
-                continue;
-            }
-            let new_id = match content {
-                None => group.queue(message.body.clone(), message.is_quiet).map(|_| None)?,
-                Some(content) => Some(group.write(content, message.is_quiet)?),
-            };
-            self.take_back(&message)?;
-            if let Some(new_id) = new_id.filter(|new_id| *new_id != message.header.id) {
-                self.app.client().write_timeline(|db| timeline::note_new_id(db, &message, &new_id))?;
-            }
+        match self.delivered_as(&message)? {
+            Some(copy) if self.take_back(&message)? => self.app.handle(message.group).delete_void(copy),
+            _ => self.retract(&message, Part::RENDER).await,
         }
-        Ok(())
-    }
-
-    /// The failed messages of a conversation, each with the content that it has in this group. That names the others by the ids that they
-    /// have or will have here, so they can be retried in any order.
-    fn rewrite_failed(&self, reader: &Reader<'_>) -> Result<Vec<(Message, Option<Content>)>, Error> {
-        let (mut all, mut new_ids) = (Vec::new(), BTreeMap::new());
-        for message in reader.unsent.iter().filter(|message| matches!(message.stage, Stage::Failed { .. })) {
-            let mut content = message.content();
-            if let Some(content) = &mut content {
-                let new_id = |mut id: MessageId| {
-                    // Each earlier retry has moved the message to another group.
-                    for _ in &reader.rows.groups {
-                        let retried = reader.rows.find(&id)?.filter(|row| row.header.kind == Kind::Ignored);
-                        id = retried.and_then(|row| row.header.target_id()).unwrap_or(id);
-                    }
-                    Ok::<_, Error>(new_ids.get(&id).copied().unwrap_or(id))
-                };
-                content.room_uri = content.room_uri.as_ref().map(|_| content::room_uri(&self.id));
-                for named in content.replaces.iter_mut().chain(&mut content.in_reply_to) {
-                    *named = new_id(*named)?;
-                }
-                if let Ok(root) = content.topic[..].try_into() {
-                    content.topic = new_id(MessageId(root))?.0.into();
-                }
-                new_ids
-                    .insert(message.header.id, Header::of(&self.id, &message.sender, &content.encode()).id);
-            }
-            all.push((message.clone(), content));
-        }
-        Ok(all)
-    }
-
-    /// Deletes what has failed of the item with this id. A failed message leaves the timeline.
-    pub fn discard(&self, id: &str) -> Result<(), Error> {
-        self.failed(id)?.iter().try_for_each(|message| self.take_back(message).map(drop))
-    }
-
-    fn failed(&self, id: &str) -> Result<Vec<Message>, Error> {
-        let id = message_id(id)?;
-        let failed = self.read(|timeline| {
-            let failures = timeline.reader.failures()?.into_iter();
-            Ok(Vec::from_iter(failures.filter(|(item, _)| *item == id).map(|(_, failed)| failed.clone())))
-        })?;
-        if failed.is_empty() {
-            return Err(Error::new(
-                ErrorReason::UnknownMessage,
-                "nothing of that item has failed; pass the `id` of an item with a `failure`",
-            ));
-        }
-        Ok(failed)
     }
 
     /// How a reply names a message: by its newest version that others can know, as MIMI content asks. An unknown id stays as it is.
@@ -350,7 +275,7 @@ impl Group {
         group.write(content, true).map(drop)
     }
 
-    fn content(&self, part: Part) -> Content {
+    pub(super) fn content(&self, part: Part) -> Content {
         let client = self.app.client();
         Content::new(client.rng().bytes(), client.id().as_bytes(), &self.id, part)
     }

@@ -14,6 +14,7 @@ pub(crate) mod bounds;
 pub(crate) mod branch_entries;
 pub(crate) mod changes;
 pub(crate) mod conversations;
+pub(crate) mod deletions;
 pub(crate) mod dimls;
 pub(crate) mod dimls_outbox;
 mod effects;

@@ -136,8 +136,7 @@ impl<'a> Reader<'a> {
             Some((group, LocalId::Change(position, number))) => changes::find(db, group, position, number),
             // It has been sent since, and has another id now.
             Some((group, LocalId::Queued(item))) => {
-                let which = "WHERE group_id = ?1 AND item = ?2 AND kind = 0 ORDER BY seq DESC LIMIT 1";
-                Ok(rows::select(db, which, params![group.key(), clamp(item)])?.pop())
+                Ok(rows::plain_of_item(db, group, item)?.filter(|sent| !sent.is_void))
             }
             None => Ok(None),
         }

@@ -2,7 +2,7 @@
 
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
-use super::conversations;
+use super::{conversations, timeline::clamp};
 use crate::model::{
     AnyGroupId, MessageId, StoreError,
     timeline::{Erased, Header, Kind, Message, Reference, Stage},
@@ -73,6 +73,16 @@ pub(crate) fn find(
     id: &MessageId,
 ) -> Result<Option<Message>, StoreError> {
     Ok(select(db, &format!("WHERE {WITH_ID}"), params![group.key(), id.0])?.pop())
+}
+
+/// This device's plain message that had this number in the outbox.
+pub(super) fn plain_of_item(
+    db: &Connection,
+    group: &AnyGroupId,
+    item: u64,
+) -> Result<Option<Message>, StoreError> {
+    let which = "WHERE group_id = ?1 AND item = ?2 AND kind = 0 ORDER BY seq DESC LIMIT 1";
+    Ok(select(db, which, params![group.key(), clamp(item)])?.pop())
 }
 
 /// Whether the message with this local number counts, and has the content that `id` covers. An older version has stored no such id for a plain

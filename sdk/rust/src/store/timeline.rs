@@ -5,7 +5,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 use service_kit::clock::SystemClock;
 
 use super::{
-    Rank, admins, bounds, conversations, effects,
+    Rank, admins, bounds, conversations, deletions, effects,
     rows::{self, Rows},
     unread,
 };
@@ -136,7 +136,7 @@ pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> R
                 ..Header::plain(known.header.id)
             };
             write(&rows, group, new, &copy, Some(Erased::Useless), None)?;
-            repeat_deletion(&rows, known, new.epoch)?;
+            deletions::repeat_for_copy(db, group, &known.header.id, new.epoch)?;
             false
         }
         (known, imported) => {
@@ -271,20 +271,6 @@ fn merge_imported(rows: &Rows<'_>, known: &Message, imported: &Message) -> Resul
     imported.end().map_or(Ok(()), |why| effects::erase_with_related(rows, known, why))
 }
 
-/// A member who has joined since a deletion would show a replay of its target. So the device that made the deletion sends it again, once in
-/// an epoch.
-fn repeat_deletion(rows: &Rows<'_>, replayed: &Message, epoch: i64) -> Result<(), StoreError> {
-    if replayed.erased != Some(Erased::Deleted) || matches!(replayed.group, AnyGroupId::Dimls(_)) {
-        return Ok(());
-    }
-    let me = own_id(rows.db)?;
-    let deletions = rows.about(&replayed.header.id, Kind::Deletion)?;
-    let own = deletions.iter().rfind(|deletion| deletion.sender == me && deletion.may_delete(replayed));
-    own.map_or(Ok(()), |own| {
-        effects::update(rows.db, own, "resend = resend OR epoch < ?3, epoch = max(epoch, ?3)", epoch)
-    })
-}
-
 /// Applies a message that is new, or whose place the log has just decided. `is_void`: the log had removed its sender by then.
 pub(crate) fn decided(
     db: &Connection,
@@ -316,7 +302,7 @@ pub(crate) fn decided(
     effects::apply(&rows, &Message { stage: Stage::Final, ..original })
 }
 
-/// Keeps the id of a failed message that was queued again in another group, as a hidden row that refers to the new one.
+/// Keeps the id of a failed message that was queued again under a new one, as a hidden row that refers to that.
 pub(crate) fn note_new_id(db: &Connection, failed: &Message, new_id: &MessageId) -> Result<(), StoreError> {
     let number = rows::numbers(db, &failed.group)?.0.min(0) - 1;
     db.execute(

@@ -6,6 +6,7 @@ mod branches;
 mod catching_up;
 mod conversation;
 mod deferred;
+mod deletions;
 mod direct;
 mod events;
 mod intents;

@@ -6,8 +6,8 @@ use mls_client::{
     Change, Client, DEFAULT_CIPHERSUITE, Identity, KeyPolicy, Options, Role, Security, Status, Store,
     Transport,
     app::{
-        App, Delivery, ErrorReason, Group, GroupKind, GroupStatus, Invitations, NewGroup, Post, Search,
-        Settings, TimelineChangeKind, TimelineQuery,
+        Anchor, App, Delivery, ErrorReason, Group, GroupKind, GroupStatus, Invitations, NewGroup, Post,
+        Search, Settings, TimelineChangeKind, TimelineQuery,
     },
     dimls::remote::Remote,
 };
@@ -530,5 +530,20 @@ fn an_archive_has_an_edited_reply_as_deleted_while_its_deletion_is_queued() {
         let phone = new_app(service, "ann;device=phone", Invitations::Ask, service.transport("ann", 0), 0);
         phone.import_history(&ann.export_history(&[7; 32], None).unwrap(), &[7; 32]).unwrap();
         assert_eq!(phone.handle(group.id().clone()).item(&root).unwrap().unwrap().thread_replies, 0);
+    });
+}
+
+#[test]
+fn the_first_unread_message_is_not_one_whose_deletion_is_queued() {
+    simulate(async |service| {
+        let (ann, bob) = ann_and_bob(service).await;
+        let (anns, bobs) = pair(&ann, &bob, GroupKind::Mls).await;
+        anns.set_role("ann", Role::Admin).await.unwrap();
+        let [spam, next, _] = [say(&bobs, "spam").await, say(&bobs, "next").await, say(&bobs, "last").await];
+        ann.sync().await.unwrap();
+        anns.delete_message(&spam).await.unwrap();
+        let mut query = TimelineQuery::default();
+        (query.anchor, query.limit) = (Anchor::FirstUnread, 1);
+        assert_eq!(anns.load(&query).unwrap().items[0].id, next);
     });
 }

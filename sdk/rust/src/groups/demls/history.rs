@@ -13,7 +13,7 @@ use crate::{
     store::{
         NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage,
         branch_entries::KnownEntry,
-        changes, history,
+        changes, deletions, history,
         late::{self, LateMessage},
         messages,
         outbox::Special,
@@ -82,7 +82,12 @@ impl BranchWork<'_> {
         let (id, original) = match history::find(self.db, &self.group, &claimed)? {
             None => (claimed, late::read(self.db, &self.group, &claimed)?),
             Some((_, number)) if rows::has_content(self.db, &group, timeline::clamp(number), &header.id)? => {
-                return Ok(());
+                return Ok(deletions::repeat_for_copy(
+                    self.db,
+                    &group,
+                    &header.id,
+                    timeline::clamp(made.epoch),
+                )?);
             }
             // It is no copy of the message that it claims to repeat, so it is a message of its own.
             Some(_) if history::find(self.db, &self.group, &made.own_id())?.is_none() => {
@@ -165,7 +170,17 @@ impl BranchWork<'_> {
             let is_void = lacks_recipient || self.is_void(made)?;
             timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), is_void)?;
         }
-        Ok(())
+        stored.map_or(Ok(()), |(_, number)| self.repeat_late_deletion(made, number))
+    }
+
+    /// Sends an own deletion again if the log has members who cannot decrypt it. Its target may have been encrypted again for them.
+    fn repeat_late_deletion(&self, made: &Made<'_>, number: u64) -> Result<(), Error> {
+        if self.late_author(made).is_none() || !deletions::is_own(self.db, &self.group, number)? {
+            return Ok(());
+        }
+        let rosters = self.roster(Some(made.parent))?.zip(self.roster(Some(self.record.state_id()))?);
+        let has_newcomer = rosters.is_none_or(|(readers, head)| !head.ids().is_subset(&readers.ids()));
+        Ok(deletions::place_late(self.db, &self.group, number, self.record.epoch, has_newcomer)?)
     }
 
     /// The author of a message that the log has placed, and that was not made in the state at its head. One from an earlier state of the log is

@@ -44,6 +44,8 @@ pub(crate) struct Faults {
     pub(crate) lose_uploads: bool,
     /// The answer to the next call is lost.
     pub(crate) lose_answer: bool,
+    /// The answer to the next submission is lost.
+    pub(crate) lose_outcome: bool,
     /// The gateway lies in each `Side` entry that it is asked for: the removal of this leaf is owed.
     pub(crate) claim_owed: Option<u32>,
     /// The client crashes after so many further calls.
@@ -191,6 +193,9 @@ impl FaultyTransport {
     /// A submission, which the history learns of, with its answer.
     fn submission<'a>(&'a self, request: &pb::SubmitRequest, call: Call<'a, Outcome>) -> Call<'a, Outcome> {
         self.faults().last_submission = request.clone();
+        if std::mem::take(&mut self.faults().lose_outcome) {
+            self.faults().lose_answer = true;
+        }
         if self.faults().lose_submissions {
             return async { Err(lost()) }.boxed();
         }

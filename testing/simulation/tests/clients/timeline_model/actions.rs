@@ -13,6 +13,7 @@ use super::{
     device::{Deed, Device},
     format,
     history::History,
+    holdings::Unsent,
     holdings::{UNNAMED, Where},
     ledger::pair,
     now_ms,
@@ -226,6 +227,14 @@ impl History<'_> {
             .into_iter()
             .find(|shown| item.id == format!("{UNNAMED}{}", shown.text.as_bytes().escape_ascii()));
         let id = shown.map_or(item.id.clone(), |shown| shown.id);
+        // A retry can add the deletion of a void copy, and leaves out a message and its edits if their deletion has failed too.
+        let is_deletion = |own: &Unsent| matches!(own.said.kind, Kind::Deletion { .. });
+        let has_failed_deletion =
+            self.devices[screen.at].has.unsent.iter().any(|own| own.has_failed && is_deletion(own));
+        let (least, most) = (
+            if has_failed_deletion { 1 } else { failed.len() },
+            failed.len() + usize::from(item.id.starts_with(UNNAMED)),
+        );
         let queued = |history: &Self| {
             history.devices[screen.at].has.unsent.iter().filter(|own| !own.has_failed).count()
         };
@@ -233,7 +242,8 @@ impl History<'_> {
         let outcome = if is_retry { screen.group.retry(&id).await } else { screen.group.discard(&id) };
         if self.done(screen, &outcome, false, &[]) {
             self.devices[screen.at].has.take_back(&failed);
-            assert_eq!(queued(self) - before, if is_retry { failed.len() } else { 0 });
+            let (added, expected) = (queued(self) - before, if is_retry { least..=most } else { 0..=0 });
+            assert!(expected.contains(&added), "{added} are queued, instead of {expected:?}");
             *self.compared.entry(if is_retry { "retried" } else { "discarded" }).or_default() += 1;
         }
     }

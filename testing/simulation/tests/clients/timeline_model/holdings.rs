@@ -241,8 +241,10 @@ impl Holdings {
         self.keep(ledger, said, body, None, Where::Stream);
     }
 
-    /// Whether this device has written a deletion of a message, or of the one that it edits.
-    fn has_deleted(&self, said: &Said) -> bool {
+    /// Whether this device has written a deletion of a message, or of the one that it edits. A forged copy stands for its original.
+    fn has_deleted(&self, unsent: &Unsent) -> bool {
+        let original = self.held.iter().find(|held| held.body == unsent.body && held.said.kind != Kind::Void);
+        let said = original.map_or(&unsent.said, |held| &held.said);
         let id = if let Kind::Edit { target, .. } = &said.kind { target } else { &said.id };
         let mut all = self.unsent.iter().map(|own| &own.said).chain(self.held.iter().map(|held| &held.said));
         all.any(|own| {
@@ -280,7 +282,7 @@ impl Holdings {
                     stay: None,
                     verdict: None,
                 });
-            } else if has_ended || !self.has_deleted(&gone.said) {
+            } else if has_ended || !self.has_deleted(&gone) {
                 let is_direct = pair(&ledger.conversations[group]).is_some();
                 assert!(
                     has_ended || is_direct,

@@ -42,11 +42,6 @@ fn every_device_shows_the_timeline_of_the_reference() {
 }
 
 #[test]
-fn the_first_unread_message_is_not_one_whose_deletion_is_queued() {
-    compare_histories(5, 1);
-}
-
-#[test]
 fn a_direct_conversation_is_listed_once_while_its_second_group_is_joined() {
     compare_histories(17, 1);
 }

@@ -1,0 +1,97 @@
+//! Getting this device's deletions to every member who may have their target. One who has joined since a deletion cannot decrypt it, but can
+//! have a later copy of the message.
+
+use group_log::GroupId;
+use rusqlite::{Connection, params};
+
+use super::{
+    effects, outbox,
+    rows::{self, Rows},
+    timeline::{clamp, own_id},
+};
+use crate::model::{
+    AnyGroupId, MessageId, StoreError,
+    timeline::{Erased, Kind, Message, Reference, Stage},
+};
+
+/// Another copy of a message has arrived. If this device has deleted it, it sends the deletion again, once in an epoch.
+pub(crate) fn repeat_for_copy(
+    db: &Connection,
+    group: &AnyGroupId,
+    id: &MessageId,
+    epoch: i64,
+) -> Result<(), StoreError> {
+    let (rows, me) = (Rows::of(db, group)?, own_id(db)?);
+    let (AnyGroupId::Logged(_), Some(target)) = (group, rows.find(id)?) else { return Ok(()) };
+    let may_count = |own: &Message| own.by_admin.is_none() || own.may_delete(&target);
+    let deletions = rows.about(&target.header.id, Kind::Deletion)?;
+    deletions.iter().rfind(|deletion| deletion.sender == me && may_count(deletion)).map_or(Ok(()), |own| {
+        effects::update(db, own, "resend = resend OR epoch < ?3, epoch = max(epoch, ?3)", epoch)
+    })
+}
+
+/// Whether the message with this number is a deletion that this device has sent.
+pub(crate) fn is_own(db: &Connection, group: &GroupId, number: u64) -> Result<bool, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT 1 FROM messages WHERE group_id = ?1 AND seq = ?2 AND kind = 4 AND item IS NOT NULL AND erased = 0",
+    )?;
+    Ok(query.exists(params![group.as_bytes(), clamp(number)])?)
+}
+
+/// The log has placed a deletion from another state in `epoch`. The epoch of a lost branch can be higher, and would keep
+/// [`repeat_for_copy`] from acting.
+pub(crate) fn place_late(
+    db: &Connection,
+    group: &GroupId,
+    number: u64,
+    epoch: u64,
+    resend: bool,
+) -> Result<(), StoreError> {
+    db.execute(
+        "UPDATE messages SET epoch = min(epoch, ?3), resend = resend OR ?4 WHERE group_id = ?1 AND seq = ?2",
+        params![group.as_bytes(), clamp(number), clamp(epoch), resend],
+    )?;
+    Ok(())
+}
+
+/// How a deletion names a failed or retried message that others may have. A site can have delivered it before it failed.
+pub(crate) fn delivered_as(db: &Connection, unsent: &Message) -> Result<Option<Reference>, StoreError> {
+    let (Stage::Outbox { item, .. } | Stage::Failed { item, .. }) = unsent.stage else { return Ok(None) };
+    let (group, is_plain) = (&unsent.group, unsent.header.kind == Kind::Plain);
+    let stored = if is_plain {
+        rows::plain_of_item(db, group, item)?
+    } else {
+        rows::find(db, group, &unsent.header.id)?
+    };
+    if let Some(void) = stored.filter(|stored| stored.is_void) {
+        return Rows::of(db, group)?.reference_to(&void).map(Some);
+    }
+    let all = outbox::read_with_failed(db, group)?;
+    let first = all.iter().find(|(own, _)| own.id == item).and_then(|(own, _)| own.first_entry());
+    Ok(first.map(|first| {
+        let id = MessageId::new(&unsent.sender, &first);
+        if is_plain {
+            Reference { id, exact: Some(id.with_content(&unsent.body)) }
+        } else {
+            Reference::to(unsent.header.id)
+        }
+    }))
+}
+
+/// Makes sure that [`delivered_as`] still finds a post after it is retried. If the site's answer was lost, only the failed item knows.
+pub(crate) fn note_delivered(db: &Connection, failed: &Message) -> Result<(), StoreError> {
+    if rows::find(db, &failed.group, &failed.header.id)?.is_none() {
+        let number = rows::numbers(db, &failed.group)?.0.min(0) - 1;
+        db.execute(
+            "INSERT INTO messages (group_id, seq, epoch, sender, body, item_id, kind, erased, is_void) VALUES (?1, ?2, 0, ?3, x'', ?4, 5, 4, 1)",
+            params![failed.group.key(), number, failed.sender, failed.header.id.0],
+        )?;
+    }
+    Ok(())
+}
+
+/// Erases this device's own copy of such a message, which needs no membership.
+pub(crate) fn erase_void(db: &Connection, group: &AnyGroupId, id: &MessageId) -> Result<(), StoreError> {
+    let Some(void) = rows::find(db, group, id)?.filter(|stored| stored.is_void) else { return Ok(()) };
+    effects::erase_with_related(&Rows::of(db, group)?, &void, Erased::Deleted)
+}

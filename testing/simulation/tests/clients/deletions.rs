@@ -1,0 +1,148 @@
+//! A deletion reaches every member who has any copy of its target, on whichever side of a partition they have joined.
+
+use mls_client::{GroupId, Role};
+
+use crate::{
+    branches::story::{at_three_sites, finish, heal, story},
+    support::{Member, Service, impatient},
+    timelines::{exchange, handles, items},
+};
+
+const SECRET: &str = "the code is 4711";
+
+fn has_secret(member: &Member, group: &GroupId) -> bool {
+    let messages = member.messages(group, 0, 100).unwrap();
+    messages.iter().any(|message| String::from_utf8_lossy(&message.body).contains(SECRET))
+}
+
+/// The site accepts what is queued, and the sender does not learn that.
+async fn lose_answer(member: &Member, group: &GroupId) {
+    member.transport.faults().lose_outcome = true;
+    member.flush(group).await.unwrap_err();
+}
+
+/// An admin at a site deletes a post, after so many commits there. Its author goes ashore, and encrypts it again for a newcomer.
+async fn delete_at_a_site(service: &Service, commits: usize) {
+    let (mut members, id) = story(service, &["ann", "bob", "admin", "author"]).await;
+    members.push(service.open("newcomer", 0, impatient()));
+    let ([ann, _, admin, author, newcomer], groups) = (&members[..], handles(&members, &id)) else {
+        panic!()
+    };
+    newcomer.publish_key_packages().await.unwrap();
+    groups[0].set_role("admin", Role::Admin).await.unwrap();
+    exchange(&members[..4], &id).await;
+
+    service.split(&[0, 0, 1], Some(0)).await;
+    let post = groups[3].post(SECRET).await.unwrap();
+    lose_answer(author, &id).await;
+    admin.sync(&id).await.unwrap();
+    for _ in 0..commits {
+        admin.update(&id).await.unwrap();
+    }
+    groups[2].delete_message(&post).await.unwrap();
+    finish(admin, &id).await;
+
+    groups[0].remove(&["bob"]).await.unwrap();
+    groups[0].invite(&["newcomer"]).await.unwrap();
+    for _ in 0..10 {
+        ann.update(&id).await.unwrap();
+    }
+    author.move_to(0);
+    for member in [author, newcomer, newcomer] {
+        finish(member, &id).await;
+    }
+    assert!(has_secret(newcomer, &id));
+
+    heal(service, &id, &members).await;
+    assert_eq!([ann, admin, author, newcomer].map(|member| has_secret(member, &id)), [false; 4]);
+}
+
+#[test]
+fn a_deletion_at_a_site_reaches_a_member_who_has_joined_ashore() {
+    at_three_sites(async |service| delete_at_a_site(service, 0).await);
+}
+
+#[test]
+fn a_deletion_on_a_branch_that_is_longer_than_the_log_reaches_a_member_who_has_joined_ashore() {
+    at_three_sites(async |service| delete_at_a_site(service, 15).await);
+}
+
+/// What the author does about a message that has failed.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Ending {
+    Delete,
+    DeleteWhileRetryIsQueued,
+    DeleteAfterRetryIsSent,
+    /// The deletion has failed together with the message.
+    RetryDeletion,
+}
+
+/// A site delivers a message while its author is removed ashore. After a new invitation, no way of deleting it leaves a copy.
+async fn delete_after_a_failure(service: &Service, is_plain: bool, is_answered: bool) {
+    use Ending::*;
+
+    let (members, id) = story(service, &["ann", "bob", "reader", "author"]).await;
+    let ([_, _, reader, author], [ann, .., own]) = (&members[..], &handles(&members, &id)[..]) else {
+        panic!()
+    };
+    // A plain message cannot be deleted before it is answered.
+    let last = (is_answered || !is_plain).then_some(RetryDeletion);
+    for ending in [Delete, DeleteWhileRetryIsQueued, DeleteAfterRetryIsSent].into_iter().chain(last) {
+        author.move_to(2);
+        exchange(&members, &id).await;
+        service.split(&[0, 0, 1], Some(0)).await;
+        if is_plain { own.queue(SECRET.into(), false).map(drop) } else { own.post(SECRET).await.map(drop) }
+            .unwrap();
+        if is_answered {
+            finish(author, &id).await
+        } else {
+            lose_answer(author, &id).await
+        }
+        finish(reader, &id).await;
+        if ending == RetryDeletion {
+            own.delete_message(&items(own).pop().unwrap().id).await.unwrap();
+        }
+        ann.remove(&["author"]).await.unwrap();
+        author.move_to(0);
+        author.sync(&id).await.unwrap();
+        heal(service, &id, &members).await;
+        ann.invite(&["author"]).await.unwrap();
+        heal(service, &id, &members).await;
+
+        let failed = items(own).pop().unwrap();
+        assert!(failed.failure.is_some() && has_secret(reader, &id), "{ending:?}");
+        if ending != Delete {
+            own.retry(&failed.id).await.unwrap();
+        }
+        if ending == DeleteAfterRetryIsSent {
+            exchange(&members, &id).await;
+            assert_eq!([ann, own].map(|group| items(group).pop().unwrap().text), [SECRET; 2]);
+        }
+        if ending != RetryDeletion {
+            own.delete_message(&failed.id).await.unwrap();
+        }
+        exchange(&members, &id).await;
+        assert!(!members.iter().any(|member| has_secret(member, &id)), "{ending:?}");
+        assert!(items(own).iter().all(|item| item.is_deleted && item.failure.is_none()), "{ending:?}");
+    }
+}
+
+#[test]
+fn deleting_a_failed_post_deletes_the_copies_that_a_site_has_delivered() {
+    at_three_sites(async |service| delete_after_a_failure(service, false, true).await);
+}
+
+#[test]
+fn deleting_a_failed_post_deletes_its_copies_although_the_answer_was_lost() {
+    at_three_sites(async |service| delete_after_a_failure(service, false, false).await);
+}
+
+#[test]
+fn deleting_a_failed_plain_message_deletes_the_copies_that_a_site_has_delivered() {
+    at_three_sites(async |service| delete_after_a_failure(service, true, true).await);
+}
+
+#[test]
+fn deleting_a_failed_plain_message_deletes_its_copies_although_the_answer_was_lost() {
+    at_three_sites(async |service| delete_after_a_failure(service, true, false).await);
+}
