@@ -137,17 +137,22 @@ impl Store {
         let further = self.further_uploads(&record.hash).await?;
         // An upload that has failed leaves its record, and the file may then belong to another upload.
         if let Some(first) = first.filter(|first| first == record || further.contains(record)) {
-            let mut is_needed = false;
-            for other in
-                further.iter().chain([&first]).filter(|other| *other != record && !self.is_over(other))
-            {
+            let mut others = Vec::new();
+            for other in further.iter().chain([&first]).filter(|other| *other != record) {
                 // A longer retention time does not bring back an upload that was swept.
-                is_needed |= self.backend.has(&other.owner_key()).await?;
+                if self.backend.has(&other.owner_key()).await? {
+                    others.push(other);
+                }
             }
+            let is_needed = others.iter().any(|other| !self.is_over(other));
             // While another upload keeps the file, its header goes on naming one that was deleted.
             if !is_needed || self.backend.has(&record.owner_key()).await? {
                 self.end_upload(record, (!is_needed).then_some(&first)).await?;
                 self.ledger.release(record.cost());
+            }
+            // Without the file, they would look like uploads that have failed.
+            for other in others.into_iter().filter(|_| !is_needed) {
+                self.remember(other, None).await?;
             }
         }
         if further.contains(record) {

@@ -125,17 +125,7 @@ async fn an_expired_upload_is_released_once_and_can_be_repeated_beside_that_of_a
     let (ann, eve, file) = (at(diskless, "ann"), at(store, "eve"), File::random(100_000));
     until_got(&ann, &file, refused("404 NOT_FOUND")).await;
 
-    // Eve's upload begins first and ends last, so both count, and the header names Ann.
-    let (send, frames) = futures::channel::mpsc::unbounded::<Result<_, Infallible>>();
-    let body = tonic::body::Body::new(StreamBody::new(frames));
-    let uploads = tokio::join!(eve.put_body(&file.hash, file.data.len(), body), async {
-        until("Eve's upload", async || count(store, "spool") == 1).await;
-        let stored = at(store, "ann").put(&file).await;
-        send.unbounded_send(Ok(Frame::data(file.data.clone()))).unwrap();
-        drop(send);
-        stored
-    });
-    assert_eq!(uploads, (Ok(201), Ok(201)));
+    upload_both(store, &at(store, "ann"), &eve, &file).await;
     until("Ann's upload to expire", async || {
         assert_eq!(eve.renew(&file, false).await, Ok(204));
         count(store, "expired") == 1
@@ -147,4 +137,29 @@ async fn an_expired_upload_is_released_once_and_can_be_repeated_beside_that_of_a
     }
     assert_eq!(at(store, "bob").put(&File::random(200_000)).await, refused("507 STORE_FULL"));
     assert_eq!((ann.renew(&file, true).await, ann.renew(&file, false).await), (Ok(201), Ok(204)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_owners_can_repeat_uploads_that_have_expired_together() {
+    let cluster = prepare(&["retain-seconds=5"]);
+    cluster.launch().await.unwrap();
+    let (store, file) = (&cluster.gateways()[0], File::random(1000));
+    let [ann, eve] = ["ann", "eve"].map(|person| Caller::new(&cluster, store, person).unwrap());
+    upload_both(store, &ann, &eve, &file).await;
+    until("the file to expire", async || count(store, "owners") == 0).await;
+    assert_eq!((ann.renew(&file, true).await, eve.renew(&file, true).await), (Ok(201), Ok(201)));
+}
+
+/// Eve's upload begins first and ends last, so both count, and the header names Ann.
+async fn upload_both(store: &Gateway, ann: &Caller, eve: &Caller, file: &File) {
+    let (send, frames) = futures::channel::mpsc::unbounded::<Result<_, Infallible>>();
+    let body = tonic::body::Body::new(StreamBody::new(frames));
+    let uploads = tokio::join!(eve.put_body(&file.hash, file.data.len(), body), async {
+        until("Eve's upload", async || count(store, "spool") == 1).await;
+        let stored = ann.put(file).await;
+        send.unbounded_send(Ok(Frame::data(file.data.clone()))).unwrap();
+        drop(send);
+        stored
+    });
+    assert_eq!(uploads, (Ok(201), Ok(201)));
 }
