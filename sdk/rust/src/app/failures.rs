@@ -6,7 +6,7 @@ use super::{Error, ErrorReason, Group, timeline::message_id};
 use crate::{
     MessageId,
     content::{self, Body, Content, Part},
-    model::timeline::{Header, Kind, LocalId, Message, Reference, Stage, direct, set_target},
+    model::timeline::{Header, Kind, LocalId, Message, Reference, Stage, set_target},
     store::{deletions, pages::Reader, timeline},
 };
 
@@ -35,17 +35,18 @@ impl Group {
             Some(content) => Some(self.write(content, failed.is_quiet)?),
         };
         self.take_back(failed)?;
+        // A post replaces its void copies, unless it gets another id. Then its deletion would miss them too.
+        if let Some(copy) = copy.filter(|_| failed.header.kind.is_item()) {
+            if is_plain || failed.group != self.id {
+                self.delete_void(failed, copy)?;
+            } else if new_id.is_some() {
+                client.write_timeline(|db| deletions::note_delivered(db, failed))?;
+            }
+        }
         if let Some(new_id) = new_id.filter(|new_id| *new_id != failed.header.id) {
             client.write_timeline(|db| timeline::note_new_id(db, failed, &new_id))?;
         }
-        match copy {
-            // A post replaces its void copies. A plain message gets another id, whose deletion would miss them.
-            Some(copy) if is_plain => self.app.handle(failed.group.clone()).delete_void(copy),
-            Some(_) if new_id.is_some() && failed.header.kind == Kind::Post => {
-                Ok(client.write_timeline(|db| deletions::note_delivered(db, failed))?)
-            }
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// The failed messages of a conversation, each with the content that it has in this group. That names the others by the ids that they
@@ -86,6 +87,7 @@ impl Group {
     fn failed(&self, id: &str) -> Result<Vec<Message>, Error> {
         let id = message_id(id)?;
         let failed = self.read(|timeline| {
+            let id = timeline.reader.item(&id)?.map_or(id, |item| item.header.id);
             let failures = timeline.reader.failures()?.into_iter();
             Ok(Vec::from_iter(failures.filter(|(item, _)| *item == id).map(|(_, failed)| failed.clone())))
         })?;
@@ -111,19 +113,21 @@ impl Group {
     }
 
     /// Deletes the void copies of a message. Unlike other actions, this accepts no invitation.
-    pub(super) fn delete_void(&self, copy: Reference) -> Result<(), Error> {
-        self.app.client().write_timeline(|db| deletions::erase_void(db, &self.id, &copy.preferred()))?;
-        for action in self.failed_actions(copy.preferred())? {
-            self.take_back(&action)?;
+    pub(super) fn delete_void(&self, unsent: &Message, copy: Reference) -> Result<(), Error> {
+        self.app.client().write_timeline(|db| deletions::erase_void(db, &unsent.group, &copy.preferred()))?;
+        if unsent.header.kind == Kind::Plain {
+            // They name the copy, so they belong to no item.
+            self.failed_actions(copy.preferred())?
+                .iter()
+                .try_for_each(|action| self.take_back(action).map(drop))?;
         }
-        let is_direct = direct::random_part(self.id.as_bytes()).is_some();
-        if !self.is_open() || self.is_unaccepted() || (is_direct && !self.is_complete_pair()?) {
-            return Ok(());
-        }
+        let takes_it =
+            |newest: &Group| newest.is_open() && !newest.is_unaccepted() && newest.recipient().is_ok();
+        let Some(group) = self.parts()?.pop().filter(takes_it) else { return Ok(()) };
         let mut deletion =
-            Content { replaces: Some(copy.id), ..self.content(Part::new(Part::RENDER, Body::Null)) };
+            Content { replaces: Some(copy.id), ..group.content(Part::new(Part::RENDER, Body::Null)) };
         set_target(&mut deletion, copy);
-        match self.write(deletion, true) {
+        match group.write(deletion, true) {
             Err(error) if error.reason != ErrorReason::Leaving => Err(error),
             _ => Ok(()),
         }

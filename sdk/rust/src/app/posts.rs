@@ -160,7 +160,7 @@ impl Group {
             self.take_back(about_it)?;
         }
         match self.delivered_as(&message)? {
-            Some(copy) if self.take_back(&message)? => self.app.handle(message.group).delete_void(copy),
+            Some(copy) if self.take_back(&message)? => self.delete_void(&message, copy),
             _ => self.retract(&message, Part::RENDER).await,
         }
     }

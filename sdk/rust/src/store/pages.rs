@@ -297,6 +297,12 @@ impl<'a> Reader<'a> {
     pub(crate) fn failures(&self) -> Result<Vec<(MessageId, &Message)>, StoreError> {
         let mut all = Vec::new();
         for failed in self.unsent.iter().filter(|message| matches!(message.stage, Stage::Failed { .. })) {
+            // The deletion of a void copy names the former id of a retried message, which it must not delete.
+            if let (Kind::Deletion, Some(target)) = (failed.header.kind, failed.header.target_id())
+                && self.find(&target)?.is_some_and(|former| former.header.kind == Kind::Ignored)
+            {
+                continue;
+            }
             all.extend(self.item(&failed.header.id)?.map(|item| (item.header.id, failed)));
         }
         Ok(all)

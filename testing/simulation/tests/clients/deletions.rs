@@ -1,16 +1,20 @@
 //! A deletion reaches every member who has any copy of its target, on whichever side of a partition they have joined.
 
-use mls_client::{GroupId, Role};
+use mls_client::{
+    AnyGroupId, Client, GroupId, Role,
+    app::{App, GroupKind},
+};
 
 use crate::{
     branches::story::{at_three_sites, finish, heal, story},
-    support::{Member, Service, impatient},
-    timelines::{exchange, handles, items},
+    support::{Member, Service, impatient, until},
+    timeline_rules::say,
+    timelines::{exchange, handles, items, running, texts},
 };
 
 const SECRET: &str = "the code is 4711";
 
-fn has_secret(member: &Member, group: &GroupId) -> bool {
+fn has_secret(member: &Client, group: &GroupId) -> bool {
     let messages = member.messages(group, 0, 100).unwrap();
     messages.iter().any(|message| String::from_utf8_lossy(&message.body).contains(SECRET))
 }
@@ -145,4 +149,52 @@ fn deleting_a_failed_plain_message_deletes_the_copies_that_a_site_has_delivered(
 #[test]
 fn deleting_a_failed_plain_message_deletes_its_copies_although_the_answer_was_lost() {
     at_three_sites(async |service| delete_after_a_failure(service, true, false).await);
+}
+
+/// Ann's post from a site has failed, because Bob had left their conversation. Returns her two devices, his, the group and the post's id.
+async fn fail_in_direct_conversation(service: &Service) -> ([App; 3], GroupId, String) {
+    let ann = running(service, "ann;device=1", 2).await;
+    let (laptop, bob) = (running(service, "ann;device=2", 0).await, running(service, "bob", 0).await);
+    let group = ann.direct("bob", GroupKind::Demls).await.unwrap();
+    let AnyGroupId::Logged(id) = group.id() else { panic!() };
+    let size = |app: &App| app.client().group(id).map_or(0, |view| view.members.len());
+    until("all devices", || [&ann, &laptop, &bob].map(size) == [3; 3]).await;
+    service.stable(id).await;
+    service.split(&[0, 0, 1], Some(0)).await;
+    let post = say(&group, SECRET).await;
+    bob.handle(id.into()).leave().await.unwrap();
+    until("Bob's removal", || size(&laptop) == 2).await;
+    service.heal().await;
+    until("the void copies", || items(&group)[0].failure.is_some() && has_secret(laptop.client(), id)).await;
+    ([ann, laptop, bob], id.clone(), post)
+}
+
+#[test]
+fn a_post_that_is_retried_in_the_next_group_of_a_direct_conversation_leaves_no_copy_in_the_first() {
+    at_three_sites(async |service| {
+        let ([ann, laptop, _bob], id, post) = &fail_in_direct_conversation(service).await;
+        let group = ann.direct("bob", GroupKind::Demls).await.unwrap();
+        group.retry(post).await.unwrap();
+        until("their deletion", || !has_secret(ann.client(), id) && !has_secret(laptop.client(), id)).await;
+        assert_eq!([texts(&group), texts(&laptop.handle(id.into()))], [[SECRET]; 2]);
+    });
+}
+
+#[test]
+fn a_failed_deletion_of_void_copies_does_not_delete_the_post_at_its_next_retry() {
+    at_three_sites(async |service| {
+        let ([ann, _laptop, bob], _, post) = &fail_in_direct_conversation(service).await;
+        let second = ann.direct("bob", GroupKind::Demls).await.unwrap();
+        bob.sync().await.unwrap();
+        ann.stop().await;
+        second.retry(post).await.unwrap();
+        bob.handle(second.id().clone()).leave().await.unwrap();
+        ann.start().await.unwrap();
+        until("the second failure", || items(&second)[0].failure.is_some()).await;
+
+        let third = ann.direct("bob", GroupKind::Demls).await.unwrap();
+        third.retry(post).await.unwrap();
+        third.flush().await.unwrap();
+        assert_eq!(texts(&third), [SECRET]);
+    });
 }

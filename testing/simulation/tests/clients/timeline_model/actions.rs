@@ -233,7 +233,7 @@ impl History<'_> {
             self.devices[screen.at].has.unsent.iter().any(|own| own.has_failed && is_deletion(own));
         let (least, most) = (
             if has_failed_deletion { 1 } else { failed.len() },
-            failed.len() + usize::from(item.id.starts_with(UNNAMED)),
+            failed.len() + usize::from(item.id.starts_with(UNNAMED) || pair(&screen.conversation).is_some()),
         );
         let queued = |history: &Self| {
             history.devices[screen.at].has.unsent.iter().filter(|own| !own.has_failed).count()
