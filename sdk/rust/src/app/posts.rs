@@ -179,13 +179,17 @@ impl Group {
         })
     }
 
-    /// The topic of a thread: the id of its first message, which may have had a temporary one before.
+    /// The topic of a thread: the id of its first message, which may have had another one before.
     fn topic(&self, thread: &str) -> Result<Vec<u8>, Error> {
         let topic = thread_id(thread)?;
         let Ok(id) = topic[..].try_into().map(MessageId) else { return Ok(topic) };
-        self.read(|timeline| match timeline.reader.item(&id)?.filter(|_| timeline.reader.is_local(&id)) {
-            Some(first) => check_has_id(&first).map(|()| first.header.id.0.into()),
-            None => Ok(topic),
+        self.read(|timeline| {
+            let reader = &timeline.reader;
+            let is_alias = reader.is_local(&id) || reader.is_former(&id)?;
+            match reader.item(&id)?.filter(|_| is_alias) {
+                Some(first) => check_has_id(&first).map(|()| first.header.id.0.into()),
+                None => Ok(topic),
+            }
         })
     }
 

@@ -147,6 +147,11 @@ impl<'a> Reader<'a> {
         self.rows.groups.iter().any(|group| LocalId::decode(id, group).is_some())
     }
 
+    /// Whether a message had this id until this device retried it.
+    pub(crate) fn is_former(&self, id: &MessageId) -> Result<bool, StoreError> {
+        Ok(self.find(id)?.is_some_and(|row| row.header.kind == Kind::Ignored && row.header.target.is_some()))
+    }
+
     /// The item that has this id, or that the message with this id is about. It may have expired.
     pub(crate) fn item(&self, id: &MessageId) -> Result<Option<Message>, StoreError> {
         let mut id = *id;
@@ -299,7 +304,7 @@ impl<'a> Reader<'a> {
         for failed in self.unsent.iter().filter(|message| matches!(message.stage, Stage::Failed { .. })) {
             // The deletion of a void copy names the former id of a retried message, which it must not delete.
             if let (Kind::Deletion, Some(target)) = (failed.header.kind, failed.header.target_id())
-                && self.find(&target)?.is_some_and(|former| former.header.kind == Kind::Ignored)
+                && self.is_former(&target)?
             {
                 continue;
             }

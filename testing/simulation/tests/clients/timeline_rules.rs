@@ -222,6 +222,8 @@ fn a_direct_message_reaches_both_people_or_fails_and_a_deletion_follows_into_the
             let [_, first, root, second] = &items(&bobs)[..] else { panic!() };
             assert_eq!([&first.reply_to, &second.reply_to], [&Some(root.id.clone()); 2]);
             assert_eq!((root.thread_replies, anns.item(&unsent).unwrap().unwrap().id), (2, root.id.clone()));
+            anns.post(Post { thread: Some(unsent), ..Post::from("by the former id") }).await.unwrap();
+            assert_eq!(anns.item(&root.id).unwrap().unwrap().thread_replies, 3);
         }
     });
 }
