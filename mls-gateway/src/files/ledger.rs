@@ -49,7 +49,7 @@ pub(super) struct Ledger {
 /// Room for one file. Dropping it gives the room back, unless the file was stored.
 pub(super) struct Reservation {
     ledger: Arc<Ledger>,
-    person: Account,
+    accounts: Vec<Account>,
     bytes: u64,
     pub(super) is_stored: bool,
 }
@@ -105,11 +105,9 @@ impl Ledger {
         bytes: u64,
         disk_room: u64,
     ) -> Result<Reservation, Refusal> {
-        let mut counts = self.counts.lock();
         // First, because a site drops copies for a file that only lacks room.
-        if person.is_some() && !counts.entry(person).or_default().fits(bytes, self.person_limit) {
-            return Err(Refusal::quota(self.person_limit));
-        }
+        let mut reservation = self.reserve_quota(person, bytes)?;
+        let mut counts = self.counts.lock();
         let total = counts.entry(None).or_default();
         if total.reserved + bytes > disk_room {
             return Err(Refusal::disk_full());
@@ -117,19 +115,34 @@ impl Ledger {
         if !total.fits(bytes, self.store_limit) {
             return Err(Refusal::full("raise --attachment-store-bytes"));
         }
-        accounts(person).for_each(|account| counts.entry(account).or_default().reserved += bytes);
-        Ok(Reservation { ledger: Arc::clone(self), person, bytes, is_stored: false })
+        total.reserved += bytes;
+        reservation.accounts.push(None);
+        Ok(reservation)
     }
-}
 
-fn accounts(person: Account) -> impl Iterator<Item = Account> {
-    person.map(Some).into_iter().chain([None])
+    /// Takes no room in the store.
+    pub(super) fn reserve_quota(
+        self: &Arc<Self>,
+        person: Account,
+        bytes: u64,
+    ) -> Result<Reservation, Refusal> {
+        let (mut counts, mut accounts) = (self.counts.lock(), Vec::new());
+        if person.is_some() {
+            let count = counts.entry(person).or_default();
+            if !count.fits(bytes, self.person_limit) {
+                return Err(Refusal::quota(self.person_limit));
+            }
+            count.reserved += bytes;
+            accounts.push(person);
+        }
+        Ok(Reservation { ledger: Arc::clone(self), accounts, bytes, is_stored: false })
+    }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
         let mut counts = self.ledger.counts.lock();
-        for account in accounts(self.person) {
+        for &account in &self.accounts {
             let count = counts.entry(account).or_default();
             count.reserved -= self.bytes;
             count.added += if self.is_stored { self.bytes } else { 0 };

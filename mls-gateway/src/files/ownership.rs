@@ -13,6 +13,7 @@ use super::{
     parts::Source,
     record::Record,
     refusal::Refusal,
+    renewal::Renewal,
     search::Purpose,
     store::{State, Store},
 };
@@ -30,8 +31,9 @@ fn by_own_clock(accepted_ms: u64, site_now_ms: u64, now_ms: u64) -> u64 {
 
 impl Files {
     /// A file's record, if this store has it or one that answers in time. Fails if it was deleted, because another upload would keep it alive.
-    pub(super) async fn known(&self, hash: &Hash, upload: Purpose) -> Result<Option<Record>, Refusal> {
-        let has_no_body = matches!(upload, Purpose::Upload { renewal: Some(Record { size: 0, .. }), .. });
+    pub(super) async fn known(&self, hash: &Hash, upload: Purpose<'_>) -> Result<Option<Record>, Refusal> {
+        let has_no_body =
+            matches!(upload, Purpose::Upload { renewal: Some(renewal), .. } if renewal.upload.size == 0);
         let wait = if has_no_body { RENEWAL_WAIT } else { SEARCH_WAIT };
         let (own, other) =
             tokio::join!(self.own_state(hash, upload), timeout(wait, self.search_nearby(hash, upload)));
@@ -49,7 +51,8 @@ impl Files {
         site_now_ms: u64,
     ) -> Result<Option<Record>, Refusal> {
         let accepted_ms = by_own_clock(sent.stored_ms, site_now_ms, self.delivery.clock.now_ms());
-        self.known(&sent.hash, Purpose::Upload { before_ms: Some(accepted_ms), renewal: Some(*sent) }).await
+        let renewal = Some(Renewal { upload: *sent, region: None });
+        self.known(&sent.hash, Purpose::Upload { before_ms: Some(accepted_ms), renewal }).await
     }
 
     /// Takes a part of an upload from another gateway.

@@ -1,54 +1,66 @@
 //! A person can renew an upload of their own, or repeat it after it has expired. A post that has waited for long needs that.
 
-use std::io;
-
 use super::{
+    Files,
     record::{Record, SHARED},
+    refusal::Refusal,
     store::{State, Store},
 };
 
 /// An upload's time advances in so many steps for each retention time. That bounds the writes, and gateways that renew it at once write the
-/// same name.
-const STEPS: u32 = 10;
+/// same name. A renewal can lose one step at a site and another in the region.
+const STEPS: u32 = 20;
 
-impl Store {
-    /// Takes the state of a file for anybody, and returns it for the person who repeats `upload`. If it is unknown, they can send it.
-    pub(super) async fn renew(&self, upload: &Record, state: State) -> io::Result<State> {
-        if self.is_erased(upload) || !matches!(state, State::Stored(_) | State::Deleted) {
+/// An upload that may repeat an earlier one of its owner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Renewal<'a> {
+    pub(super) upload: Record,
+    /// Where a site has to send it. Older gateways do not say.
+    pub(super) region: Option<&'a str>,
+}
+
+impl Files {
+    /// Takes the state of a file for anybody, and returns it for the person who renews it. If it is unknown, they can send it.
+    pub(super) async fn renew(
+        &self,
+        store: &Store,
+        renewal: Renewal<'_>,
+        state: State,
+    ) -> Result<State, Refusal> {
+        let upload = &renewal.upload;
+        if store.is_erased(upload) || !matches!(state, State::Stored(_) | State::Deleted) {
             return Ok(state);
         }
-        if let Some(renewed) = self.renew_stored(upload).await? {
+        if let Some(renewed) = self.renew_stored(store, renewal).await? {
             return Ok(renewed);
         }
         // It has stopped counting against the quota, so it cannot simply continue.
-        for unswept in self.uploads_by_owner(upload).await?.iter().filter(|own| self.is_over(own)) {
-            self.delete(unswept).await?;
-        }
+        store.delete_uploads(&upload.hash, |old| old.has_owner_of(upload) && store.is_over(old)).await?;
         // Also if somebody else's upload keeps the file, because that may be about to expire.
-        Ok(if self.backend.has(&upload.expired_key()).await? { State::Unknown } else { state })
+        Ok(if store.backend.has(&upload.expired_key()).await? { State::Unknown } else { state })
     }
 
     /// `None` if this person has no current upload of the file.
-    async fn renew_stored(&self, upload: &Record) -> io::Result<Option<State>> {
-        let _adding = self.adding[usize::from(upload.hash[0])].lock().await;
-        let own = self.uploads_by_owner(upload).await?;
-        let Some(&old) = own.iter().filter(|own| !self.is_over(own)).max_by_key(|own| own.stored_ms) else {
+    async fn renew_stored(&self, store: &Store, renewal: Renewal<'_>) -> Result<Option<State>, Refusal> {
+        let _adding = store.adding[usize::from(renewal.upload.hash[0])].lock().await;
+        let own = store.uploads_by_owner(&renewal.upload).await?;
+        let Some(&old) = own.iter().filter(|own| !store.is_over(own)).max_by_key(|own| own.stored_ms) else {
             return Ok(None);
         };
-        let (age, step) = (self.age(old.stored_ms).as_millis(), (self.lifetime / STEPS).as_millis().max(1));
-        if age < step || self.unsent.lock().contains(&old.hash) {
+        let (age, step) = (store.age(old.stored_ms).as_millis(), (store.lifetime / STEPS).as_millis().max(1));
+        if age < step || store.unsent.lock().contains(&old.hash) {
             return Ok(Some(State::Stored(old)));
         }
-        // Only the region can renew it, so the site takes it as a new upload.
-        if self.is_site {
-            return Ok(Some(State::Unknown));
+        if let Some(site) = &self.site {
+            let Some(region) = renewal.region else { return Ok(Some(State::Unknown)) };
+            site.queue_copy(&old, region).await?;
         }
         let new = Record { stored_ms: old.stored_ms + (age - age % step) as u64, ..old };
-        self.backend.mark(&new.owner_key()).await?;
-        self.backend.mark(&new.key_in(SHARED)).await?;
+        store.backend.mark(&new.owner_key()).await?;
+        store.backend.mark(&new.key_in(SHARED)).await?;
         for older in own {
-            self.backend.delete(&older.key_in(SHARED)).await?;
-            self.backend.delete(&older.owner_key()).await?;
+            store.backend.delete(&older.key_in(SHARED)).await?;
+            store.backend.delete(&older.owner_key()).await?;
         }
         Ok(Some(State::Stored(new)))
     }

@@ -1,7 +1,5 @@
 //! Finding a file in this store and in the others.
 
-use std::io;
-
 use bytes::Bytes;
 use concordat_proto::files::v1::{FileState, Find, StoreResponse, store_request::Request};
 use futures::future::join_all;
@@ -11,19 +9,19 @@ use super::{
     exchange::{Peer, silent},
     record::{Record, wire_hash},
     refusal::Refusal,
+    renewal::Renewal,
     site::Site,
     store::{State, Store},
 };
 
 /// Why a file is looked for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum Purpose<'a> {
     Read,
     Upload {
         /// Only a file that was stored before this time counts.
         before_ms: Option<u64>,
-        /// The upload, if it renews an earlier one of its owner.
-        renewal: Option<Record>,
+        renewal: Option<Renewal<'a>>,
     },
 }
 
@@ -45,35 +43,36 @@ fn best(hash: &Hash, answers: impl Iterator<Item = (Peer, StoreResponse)>) -> Fo
 }
 
 impl Files {
-    pub(super) async fn own_state(&self, hash: &Hash, purpose: Purpose) -> io::Result<State> {
+    pub(super) async fn own_state(&self, hash: &Hash, purpose: Purpose<'_>) -> Result<State, Refusal> {
         match (&self.store, purpose) {
-            (Some(store), Purpose::Read) => store.state_for_reader(hash).await,
+            (Some(store), Purpose::Read) => Ok(store.state_for_reader(hash).await?),
             (Some(store), Purpose::Upload { before_ms, renewal }) => {
                 let state = store.state_before(hash, before_ms).await?;
-                let Some(upload) = renewal else { return Ok(state) };
-                store.renew(&Record { hash: *hash, ..upload }, state).await
+                let Some(renewal) = renewal else { return Ok(state) };
+                self.renew(store, renewal, state).await
             }
             (None, _) => Ok(State::Unknown),
         }
     }
 
-    fn find(&self, hash: &Hash, purpose: Purpose) -> Request {
+    fn find(&self, hash: &Hash, purpose: Purpose<'_>) -> Request {
         let (before_ms, renewal) = match purpose {
             Purpose::Read => (None, None),
-            Purpose::Upload { before_ms, renewal } => (before_ms, renewal.map(Record::to_wire)),
+            Purpose::Upload { before_ms, renewal } => (before_ms, renewal),
         };
         Request::Find(Find {
             hash: hash.to_vec().into(),
             searched: self.store.as_ref().map(|store| store.bucket_id.clone()).unwrap_or_default(),
             before_ms,
-            renewal,
+            renewal: renewal.map(|renewal| renewal.upload.to_wire()),
+            renewal_region: renewal.and_then(|renewal| renewal.region).map(Into::into),
             can_fetch: self.site.as_ref().is_some_and(Site::has_uplink),
             is_for_reader: Some(purpose == Purpose::Read),
         })
     }
 
     /// Asks every other store but those of sites. A file is unknown only if all have answered.
-    pub(super) async fn search_cluster(&self, hash: &Hash, purpose: Purpose) -> Found {
+    pub(super) async fn search_cluster(&self, hash: &Hash, purpose: Purpose<'_>) -> Found {
         let all = self.forward(Bytes::new(), String::new(), self.find(hash, purpose)).await?;
         let is_incomplete = all.is_incomplete || all.responses.iter().any(|answer| answer.refusal.is_some());
         let answers = all.responses.into_iter().map(|answer| (Peer::Store(answer.store.clone()), answer));
@@ -84,7 +83,7 @@ impl Files {
     }
 
     /// Asks the other stores that can be reached without a site's uplink.
-    pub(super) async fn search_nearby(&self, hash: &Hash, purpose: Purpose) -> Found {
+    pub(super) async fn search_nearby(&self, hash: &Hash, purpose: Purpose<'_>) -> Found {
         let Some(site) = &self.site else { return self.search_cluster(hash, purpose).await };
         let answers = site.relay().same_site().into_iter().map(Peer::Neighbour).map(|peer| async move {
             self.ask(&peer, self.find(hash, purpose)).await.ok().map(|answer| (peer, answer))
@@ -97,7 +96,10 @@ impl Files {
             return Ok(StoreResponse::default());
         }
         let hash = wire_hash(&find.hash)?;
-        let renewal = find.renewal.clone().map(|upload| Record::from_wire(Some(upload))).transpose()?;
+        let upload = find.renewal.clone().map(|upload| Record::from_wire(Some(upload))).transpose()?;
+        // It becomes a part of a file's name.
+        let region = find.renewal_region.as_deref().filter(|region| !region.contains('/'));
+        let renewal = upload.map(|upload| Renewal { upload: Record { hash, ..upload }, region });
         let purpose = if find.is_for_reader() {
             Purpose::Read
         } else {

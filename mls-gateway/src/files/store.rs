@@ -252,7 +252,21 @@ impl Store {
             counted.map_err(|_| Refusal::unavailable("its files have not been counted yet"))?;
         }
         let disk_room = self.disk_room().await?;
-        let reserve = || self.ledger.reserve(person, record.cost(), disk_room);
+        self.with_count(person, || self.ledger.reserve(person, record.cost(), disk_room)).await
+    }
+
+    /// For a site's copy that counts against its owner's quota again.
+    pub(super) async fn reserve_quota(&self, copy: &Record) -> Result<Reservation, Refusal> {
+        let person = Some(copy.owner);
+        self.with_count(person, || self.ledger.reserve_quota(person, copy.cost())).await
+    }
+
+    /// Calls `reserve` once the ledger has a recent count of a person's files.
+    async fn with_count(
+        &self,
+        person: Account,
+        reserve: impl Fn() -> Result<Reservation, Refusal>,
+    ) -> Result<Reservation, Refusal> {
         if person.is_none() {
             return reserve();
         }
@@ -284,17 +298,15 @@ impl Store {
         self.ledger.recount(person, listing).await
     }
 
-    /// Stores a verified file, or adds an owner if the store has it. The caller must not cancel this.
+    /// Stores a verified file, or adds an owner if the store has it. Returns whether the file is new. The caller must not cancel this.
     pub(super) async fn add(
         &self,
         record: &Record,
         spooled: TempPath,
         mut room: Reservation,
-    ) -> Result<(), Refusal> {
-        if self.is_site
-            && let Some(old) = self.record(&record.hash).await?.filter(|old| self.is_over(old))
-        {
-            self.delete(&old).await?;
+    ) -> Result<bool, Refusal> {
+        if self.is_site {
+            self.delete_uploads(&record.hash, |old| self.is_over(old)).await?;
         }
         let _adding = self.adding[usize::from(record.hash[0])].lock().await;
         if self.is_over(record) {
@@ -306,7 +318,7 @@ impl Store {
                 self.backend.mark(&record.key_in(SHARED)).await?;
                 room.is_stored = true;
             }
-            return Ok(());
+            return Ok(false);
         }
         let (header, path) = (record.header(), spooled.to_path_buf());
         blocking(move || File::options().write(true).open(path)?.write_all_at(&header, 0)).await?;
@@ -329,6 +341,7 @@ impl Store {
         }
         room.is_stored = put.is_ok();
         drop(room);
-        Ok(put.and(shared)?)
+        put.and(shared)?;
+        Ok(true)
     }
 }

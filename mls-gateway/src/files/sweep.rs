@@ -10,6 +10,7 @@ use futures::TryStreamExt;
 use tokio::time::sleep;
 
 use super::{
+    Hash,
     record::{ANNOUNCED, DELETED, EXPECTED, EXPIRED, FILES, OWNERS, Record, SHARED, key, parse_hash},
     store::Store,
 };
@@ -121,6 +122,25 @@ impl Store {
         {
             self.delete(&copy).await?;
             freed += copy.cost();
+        }
+        Ok(())
+    }
+
+    /// Deletes those uploads of a file that `is_meant` chooses.
+    pub(super) async fn delete_uploads(
+        &self,
+        hash: &Hash,
+        is_meant: impl Fn(&Record) -> bool,
+    ) -> io::Result<()> {
+        let Some(first) = self.record(hash).await? else { return Ok(()) };
+        if is_meant(&first) {
+            self.delete(&first).await?;
+        }
+        // Listed afterwards, because that deletion has waited for a renewal that was under way.
+        for further in self.further_uploads(hash).await? {
+            if is_meant(&further) {
+                self.delete(&further).await?;
+            }
         }
         Ok(())
     }

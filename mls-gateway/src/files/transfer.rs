@@ -7,8 +7,8 @@ use futures::{StreamExt, stream};
 use group_log::account::Digest;
 
 use super::{
-    Chunks, Files, Hash, PART_BYTES_MAX, exchange::Peer, record::Record, refusal::Refusal, search::Purpose,
-    spool::Upload, store::State,
+    Chunks, Files, Hash, PART_BYTES_MAX, exchange::Peer, record::Record, refusal::Refusal, renewal::Renewal,
+    search::Purpose, spool::Upload, store::State,
 };
 
 impl Files {
@@ -20,8 +20,8 @@ impl Files {
         body: &mut Upload,
         is_renewal: bool,
     ) -> Result<bool, Refusal> {
-        let purpose = Purpose::Upload { before_ms: None, renewal: is_renewal.then_some(record) };
-        let known = self.known(&record.hash, purpose).await?;
+        let renewal = is_renewal.then_some(Renewal { upload: record, region: Some(&region) });
+        let known = self.known(&record.hash, Purpose::Upload { before_ms: None, renewal }).await?;
         if is_renewal && record.size == 0 {
             return known.map(|_| false).ok_or_else(Refusal::not_found);
         }
@@ -38,7 +38,7 @@ impl Files {
         let adding = store.add(&record, spooled, room);
         match &self.site {
             Some(site) => site.queue(&record, region, adding).await?,
-            None => adding.await?,
+            None => _ = adding.await?,
         }
         Ok(true)
     }

@@ -304,7 +304,10 @@ impl RelayService for RelayApi {
     }
 
     async fn ask_store(&self, request: Request<StoreRequest>) -> Result<Response<StoreResponse>, Status> {
-        Ok(Response::new(self.files_for(&request)?.answer(request.into_inner()).await))
+        let files = self.files_for(&request)?;
+        // A renewal is finished even if the caller stops waiting.
+        let answer = tokio::spawn(async move { files.answer(request.into_inner()).await }).await;
+        answer.map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }
 
     async fn forward_file(

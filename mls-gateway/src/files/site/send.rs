@@ -39,6 +39,10 @@ struct Queued {
 }
 
 impl Queued {
+    fn new(record: &Record, region: String) -> Self {
+        Self { at_ms: record.stored_ms, hash: record.hash, owner: record.owner, size: record.size, region }
+    }
+
     fn key(&self) -> String {
         let Self { at_ms, hash, owner, size, region } = self;
         format!("{OUTGOING}/{at_ms}.{}.{}.{size}.{region}", hex::encode(hash), hex::encode(owner))
@@ -97,6 +101,17 @@ impl Outgoing {
                 .map_or(0, |file| store.age(file.at_ms).as_secs()),
             ..Backlog::default()
         }
+    }
+
+    fn push(&self, file: Queued) {
+        self.files.lock().entry(file).or_default();
+        self.added.notify_waiters();
+    }
+
+    /// Whether the same file is queued only under another name, as after two uploads at once.
+    fn has_other_entry(&self, file: &Queued) -> bool {
+        let files = self.files.lock();
+        !files.contains_key(file) && files.keys().any(|other| other.hash == file.hash)
     }
 
     fn update(&self, file: &Queued, change: impl FnOnce(&mut Progress)) {
@@ -183,27 +198,40 @@ impl Site {
         &self,
         record: &Record,
         region: String,
-        adding: impl Future<Output = Result<(), Refusal>>,
+        adding: impl Future<Output = Result<bool, Refusal>>,
     ) -> Result<(), Refusal> {
-        let file = Queued {
-            at_ms: record.stored_ms,
-            hash: record.hash,
-            owner: record.owner,
-            size: record.size,
-            region,
-        };
+        let file = Queued::new(record, region);
         // An old copy would cross with its own owner and time.
-        let copy = self.store.record(&file.hash).await?;
-        if let Some(copy) = copy.filter(|_| !self.store.unsent.lock().contains(&file.hash)) {
-            self.store.delete(&copy).await?;
-        }
+        self.store.delete_uploads(&file.hash, |copy| !self.store.unsent.lock().contains(&copy.hash)).await?;
         self.store.local.mark(&file.key()).await?;
         self.store.unsent.lock().insert(file.hash);
         // Even after a failure the store may have the file. If not, its entry is dropped when its turn comes.
         let added = adding.await;
-        self.outgoing.files.lock().insert(file, Progress::default());
-        self.outgoing.added.notify_waiters();
-        added
+        if matches!(added, Ok(false)) && self.outgoing.has_other_entry(&file) {
+            return Ok(self.store.local.delete(&file.key()).await?);
+        }
+        self.outgoing.push(file);
+        added.map(drop)
+    }
+
+    /// Queues a copy again, for the region to renew its file. The bytes cross only if that has expired, so the copy stays until then.
+    pub(in crate::files) async fn queue_copy(&self, copy: &Record, region: &str) -> Result<(), Refusal> {
+        let mut quota = self.store.reserve_quota(copy).await?;
+        let file = Queued { at_ms: self.store.clock.now_ms(), ..Queued::new(copy, region.into()) };
+        self.store.local.mark(&file.key()).await?;
+        self.store.unsent.lock().insert(file.hash);
+        quota.is_stored = true;
+        self.outgoing.push(file);
+        Ok(())
+    }
+
+    /// The upload that an entry stands for, unless it is gone. A renewal is later than the file's header says.
+    async fn upload_of(&self, file: &Queued) -> io::Result<Option<Record>> {
+        let State::Stored(mut record) = self.store.state(&file.hash).await? else { return Ok(None) };
+        if record.owner == file.owner {
+            record.stored_ms = record.stored_ms.max(file.at_ms);
+        }
+        Ok(Some(record))
     }
 
     /// The hashes go ahead of the messages, so that a reader elsewhere learns why a file is missing.
@@ -241,9 +269,7 @@ impl Site {
     }
 
     async fn drop_ignored(&self, file: &Queued) -> io::Result<()> {
-        if let Some(record) = self.store.record(&file.hash).await? {
-            self.store.delete(&record).await?;
-        }
+        self.store.delete_uploads(&file.hash, |_| true).await?;
         self.dequeue(file).await;
         Ok(())
     }
@@ -260,7 +286,7 @@ impl Site {
     async fn describe(&self, batch: &[Queued]) -> Announce {
         let mut files = Vec::new();
         for file in batch {
-            if let Ok(State::Stored(record)) = self.store.state(&file.hash).await {
+            if let Ok(Some(record)) = self.upload_of(file).await {
                 files.push(record.to_wire());
             }
         }
@@ -330,7 +356,7 @@ impl Site {
         });
         loop {
             pace.turn(self).await;
-            let State::Stored(record) = self.store.state(&file.hash).await.map_err(unreadable)? else {
+            let Some(record) = self.upload_of(file).await.map_err(unreadable)? else {
                 return Ok(());
             };
             let (to, length) = (
@@ -342,7 +368,10 @@ impl Site {
             let written = files.write_to(&to, &record, offset, data).await;
             if written.as_ref().map_or_else(Refusal::is_deleted, |answer| answer.file.is_some()) {
                 // Or it would outlive its owner's erasure here. Readers get the region's answer.
-                self.store.delete(&record).await.map_err(unreadable)?;
+                self.store
+                    .delete_uploads(&file.hash, |own| own.has_owner_of(&record))
+                    .await
+                    .map_err(unreadable)?;
             }
             let StoreResponse { store, received, .. } = written?;
             if received >= record.size {

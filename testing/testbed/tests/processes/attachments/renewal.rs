@@ -72,25 +72,71 @@ async fn only_its_owner_renews_a_file_or_brings_it_back_and_neither_doubles_the_
     until("nothing to name Ann", async || left() == [0; 4]).await;
 }
 
+/// A ship whose line was cut after these files of Ann had crossed from its first gateway.
+async fn ship_with_copies(flags_aboard: &[&str], files: &[File]) -> Ship {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, gateways_aboard: 2, ..ShipOptions::default() }).unwrap();
+    for gateway in ship.cluster.gateways() {
+        gateway.service().add_args(["--attachment-retain-seconds=20".to_owned()]);
+    }
+    ship.aboard(0).service().add_args(flags_aboard.iter().map(|flag| format!("--attachment-{flag}")));
+    ship.cluster.launch().await.unwrap();
+    let ann = Caller::new(&ship.cluster, &ship.aboard(0), "ann").unwrap();
+    until_got(&ann, &File::random(16), refused("404 NOT_FOUND")).await;
+    for file in files {
+        until("room in the quota", async || ann.put(file).await.is_ok()).await;
+        until_sent(&ship.aboard(0)).await;
+    }
+    ship.line.cut(Cut::Reset).unwrap();
+    ship
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_has_expired_ashore_crosses_again_for_its_owner() {
-    let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
-    for gateway in ship.cluster.gateways() {
-        gateway.service().add_args(["--attachment-retain-seconds=8".to_owned()]);
-    }
-    ship.cluster.launch().await.unwrap();
+    let files @ [file] = &[File::random(5000)];
+    let ship = ship_with_copies(&[], files).await;
     let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "ann").unwrap();
-    let (ashore, aboard, file) = (at(&ship.ashore()), at(&ship.aboard(0)), File::random(5000));
-    aboard.put(&file).await.unwrap();
-    until_got(&ashore, &file, Ok(())).await;
-    until_sent(&ship.aboard(0)).await;
-    ship.line.cut(Cut::Reset).unwrap();
-    until("the site to ask for it", async || aboard.renew(&file, false).await == refused("404 NOT_FOUND"))
-        .await;
-    assert_eq!(aboard.renew(&file, true).await, Ok(201));
-    until_got(&ashore, &file, refused("410 DELETED")).await;
+    let (ashore, neighbour) = (at(&ship.ashore()), at(&ship.aboard(1)));
+    until_got(&neighbour, file, Ok(())).await;
+    until("the copy to be old enough", async || {
+        let answers = futures::future::join_all([(); 4].map(|()| neighbour.renew(file, false))).await;
+        assert!(answers.iter().all(|answer| *answer == Ok(204)), "{answers:?}");
+        count(&ship.aboard(0), "outgoing") > 0
+    })
+    .await;
+    assert_eq!(count(&ship.aboard(0), "outgoing"), 1);
+    restart(&ship.aboard(0)).await;
+    until_got(&ashore, file, refused("410 DELETED")).await;
     ship.line.up(Quality::default()).unwrap();
-    until_got(&ashore, &file, Ok(())).await;
+    until_got(&ashore, file, Ok(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_site_renews_a_copy_in_place_and_within_the_quota() {
+    let files @ [older, renewed] = &[(); 2].map(|()| File::random(300_000));
+    let ship = ship_with_copies(&["store-bytes=600000", "person-bytes=300000"], files).await;
+    let site = &ship.aboard(0);
+    let [ann, eve] = ["ann", "eve"].map(|person| Caller::new(&ship.cluster, site, person).unwrap());
+    until("room in the quota", async || {
+        ann.renew(renewed, false).await.is_ok() && count(site, "outgoing") > 0
+    })
+    .await;
+    assert_eq!(
+        (ann.renew(older, false).await, eve.renew(older, false).await),
+        (refused("507 QUOTA"), Ok(204))
+    );
+    assert_eq!((eve.get(older).await, eve.get(renewed).await), (Ok(()), Ok(())));
+    assert_eq!((count(site, "files"), count(site, "outgoing")), (2, 1));
+
+    let start = ship.line.traffic().unwrap();
+    ship.line.up(Quality::default()).unwrap();
+    until("the region to renew it", async || {
+        _ = ann.renew(renewed, false).await;
+        count(&ship.ashore(), "shared") == 1
+    })
+    .await;
+    assert!(ship.line.traffic().unwrap().since(start).outbound < 300_000);
+    let left = || ["files", "owners", "shared"].map(|folder| count(site, folder));
+    until("the copies to expire", async || left() == [0; 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
