@@ -180,10 +180,19 @@ impl<'a> History<'a> {
     }
 
     pub(super) async fn add_device(&mut self, person: &str) -> Option<usize> {
-        // A new device cannot tell whose direct conversation a group was that the other person has left.
+        // A new device cannot tell whose direct conversation a group was that the other person has left or is leaving.
+        let is_leaving = |group: &AnyGroupId, one: &str| {
+            let AnyGroupId::Logged(id) = group else { return false };
+            self.devices_of(one).into_iter().any(|at| {
+                let app = self.devices[at].app();
+                app.client().group(id).is_ok_and(|view| view.leaving)
+                    || app.handle(group.clone()).state().is_ok_and(|state| state.status == GroupStatus::Left)
+            })
+        };
         let is_alone = |(group, name): (&AnyGroupId, &String)| {
             pair(name).zip(self.ledger.head(group)).is_some_and(|(people, head)| {
-                head.has_person(person) && !people.iter().all(|one| head.has_person(one))
+                head.has_person(person)
+                    && !people.iter().all(|one| head.has_person(one) && !is_leaving(group, one))
             })
         };
         if self.ledger.conversations.iter().any(is_alone) {
