@@ -137,6 +137,9 @@ impl Group {
                 reader.unsent.iter().filter(|unsent| unsent.header.target_id() == Some(message.header.id));
             Ok((message.clone(), reader.current(&message)?.is_none(), Vec::from_iter(unsent.cloned())))
         })?;
+        if message.is_placeholder() {
+            return self.retry(&id.to_string()).await;
+        }
         let may_delete = self.app.is_own(&message.sender)
             || self.app.handle(message.group.clone()).is_admin().unwrap_or(false);
         // An erased message is deleted once more, because its author may have repeated it for a member who joined later.

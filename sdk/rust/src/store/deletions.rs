@@ -5,13 +5,14 @@ use group_log::GroupId;
 use rusqlite::{Connection, params};
 
 use super::{
-    effects, outbox,
+    effects,
+    outbox::{self, OutboxItem, OutboxKind, Special},
     rows::{self, Rows},
     timeline::{clamp, own_id},
 };
 use crate::model::{
     AnyGroupId, MessageId, StoreError,
-    timeline::{Erased, Kind, Message, Reference, Stage},
+    timeline::{Erased, Kind, Message, Reference, Stage, Unsent},
 };
 
 /// Another copy of a message has arrived. If this device has deleted it, it sends the deletion again, once in an epoch.
@@ -94,4 +95,23 @@ pub(crate) fn note_delivered(db: &Connection, failed: &Message) -> Result<(), St
 pub(crate) fn erase_void(db: &Connection, group: &AnyGroupId, id: &MessageId) -> Result<(), StoreError> {
     let Some(void) = rows::find(db, group, id)?.filter(|stored| stored.is_void) else { return Ok(()) };
     effects::erase_with_related(&Rows::of(db, group)?, &void, Erased::Deleted)
+}
+
+/// Keeps a deletion that cannot be queued as a failed one, in the place of the message that was taken back. After a removal, only for a
+/// message that is known to have copies: most were simply refused.
+pub(crate) fn keep_failed(
+    db: &Connection,
+    unsent: &Message,
+    copy: &MessageId,
+    deletion: Vec<u8>,
+    why: &Unsent,
+) -> Result<(), StoreError> {
+    let (Stage::Outbox { item, .. } | Stage::Failed { item, .. }) = unsent.stage else { return Ok(()) };
+    let is_known = rows::find(db, &unsent.group, copy)?.is_some_and(|stored| stored.header.kind.is_item());
+    if !is_known && !matches!(why, Unsent::Refused(_)) {
+        return Ok(());
+    }
+    let mut failed = OutboxItem::new(item, OutboxKind::Message, deletion);
+    failed.special = Some(Special::QuietContent);
+    outbox::fail(db, &unsent.group, &failed, why)
 }

@@ -14,12 +14,16 @@ use crate::{
     limits::MAX_THREAD_COUNT,
     model::{
         AnyGroupId, MessageId, StoreError,
-        timeline::{Kind, LocalId, Message, Reference, Stage, direct, is_reaction, last_edit},
+        timeline::{Erased, Kind, LocalId, Message, Reference, Stage, direct, is_reaction, last_edit},
     },
 };
 
 /// The numbers of queued messages begin here, so that they follow all stored ones.
 const OUTBOX: i64 = i64::MAX / 2;
+/// The deletion of a reaction to an edit is three steps from its item.
+const MAX_ACTION_DEPTH: usize = 3;
+/// Each retry can give a message a new id.
+const MAX_FORMER_IDS: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
@@ -115,7 +119,41 @@ impl<'a> Reader<'a> {
                 });
             }
         }
-        Ok(Reader { rows, unsent, now_ms })
+        let mut reader = Reader { rows, unsent, now_ms };
+        reader.place_failed_deletions()?;
+        Ok(reader)
+    }
+
+    /// Gives each failed deletion an item that shows its failure. Its target can be void or trimmed here while others still have a copy.
+    fn place_failed_deletions(&mut self) -> Result<(), StoreError> {
+        for index in 0..self.unsent.len() {
+            let deletion = &self.unsent[index];
+            let (Stage::Failed { .. }, Some(target)) = (&deletion.stage, deletion.header.target_id()) else {
+                continue;
+            };
+            if !deletion.deletes_item() || self.item(&target)?.is_some() {
+                continue;
+            }
+            let stored = self.rows.find(&target)?;
+            if let Some(copy) = &stored
+                && let Some(plain) = self.failed_as(copy)?
+            {
+                self.unsent[index].header.target = Some(Reference::to(plain));
+            } else if !stored.as_ref().is_some_and(|stored| self.has_expired(stored)) {
+                let id = if self.is_former(&target)? { deletion.header.id } else { target };
+                let placeholder = &mut self.unsent[index];
+                (placeholder.header.id, placeholder.header.kind, placeholder.header.target) =
+                    (id, Kind::Post, None);
+                (placeholder.erased, placeholder.is_quiet) = (Some(Erased::Deleted), false);
+            }
+        }
+        Ok(())
+    }
+
+    /// The id of the failed plain message of which this is the void copy.
+    fn failed_as(&self, copy: &Message) -> Result<Option<MessageId>, StoreError> {
+        let id = rows::item_of(self.rows.db, copy)?.map(|item| LocalId::Queued(item).encode(&copy.group));
+        Ok(id.filter(|id| self.unsent.iter().any(|unsent| unsent.header.id == *id)))
     }
 
     /// Leaves out the outbox, which is costly to load for each event.
@@ -154,14 +192,14 @@ impl<'a> Reader<'a> {
 
     /// The item that has this id, or that the message with this id is about. It may have expired.
     pub(crate) fn item(&self, id: &MessageId) -> Result<Option<Message>, StoreError> {
-        let mut id = *id;
-        // From the deletion of a reaction to a version of a message.
-        for _ in 0..4 {
+        let (mut id, mut actions) = (*id, 0);
+        for _ in 0..=MAX_ACTION_DEPTH + MAX_FORMER_IDS {
             let Some(message) = self.find(&id)? else { break };
+            actions += usize::from(message.header.kind != Kind::Ignored);
             match message.header.target_id() {
                 _ if message.header.kind.is_item() => return Ok(Some(message)),
-                Some(target) => id = target,
-                None => break,
+                Some(target) if actions <= MAX_ACTION_DEPTH => id = target,
+                _ => break,
             }
         }
         Ok(None)
@@ -302,12 +340,6 @@ impl<'a> Reader<'a> {
     pub(crate) fn failures(&self) -> Result<Vec<(MessageId, &Message)>, StoreError> {
         let mut all = Vec::new();
         for failed in self.unsent.iter().filter(|message| matches!(message.stage, Stage::Failed { .. })) {
-            // The deletion of a void copy names the former id of a retried message, which it must not delete.
-            if let (Kind::Deletion, Some(target)) = (failed.header.kind, failed.header.target_id())
-                && self.is_former(&target)?
-            {
-                continue;
-            }
             all.extend(self.item(&failed.header.id)?.map(|item| (item.header.id, failed)));
         }
         Ok(all)

@@ -85,6 +85,13 @@ pub(super) fn plain_of_item(
     Ok(select(db, which, params![group.key(), clamp(item)])?.pop())
 }
 
+/// The number that a stored message had in this device's outbox.
+pub(super) fn item_of(db: &Connection, stored: &Message) -> Result<Option<u64>, StoreError> {
+    let mut query = db.prepare_cached("SELECT item FROM messages WHERE group_id = ?1 AND seq = ?2")?;
+    let item: Option<i64> = query.query_row(params![stored.group.key(), stored.order.1], |row| row.get(0))?;
+    Ok(item.map(i64::unsigned_abs))
+}
+
 /// Whether the message with this local number counts, and has the content that `id` covers. An older version has stored no such id for a plain
 /// message, and a replay has none.
 pub(crate) fn has_content(

@@ -79,6 +79,10 @@ enum Ending {
     DeleteAfterRetryIsSent,
     /// The deletion has failed together with the message.
     RetryDeletion,
+    /// And retry after the invitation.
+    DeleteWhileRemoved,
+    /// And retry after another removal has made the deletion fail.
+    DeleteBeforeRemoval,
 }
 
 /// A site delivers a message while its author is removed ashore. After a new invitation, no way of deleting it leaves a copy.
@@ -91,7 +95,11 @@ async fn delete_after_a_failure(service: &Service, is_plain: bool, is_answered: 
     };
     // A plain message cannot be deleted before it is answered.
     let last = (is_answered || !is_plain).then_some(RetryDeletion);
-    for ending in [Delete, DeleteWhileRetryIsQueued, DeleteAfterRetryIsSent].into_iter().chain(last) {
+    let last = last.into_iter().chain(is_answered.then_some(DeleteWhileRemoved));
+    for ending in [Delete, DeleteWhileRetryIsQueued, DeleteAfterRetryIsSent, DeleteBeforeRemoval]
+        .into_iter()
+        .chain(last)
+    {
         author.move_to(2);
         exchange(&members, &id).await;
         service.split(&[0, 0, 1], Some(0)).await;
@@ -110,11 +118,22 @@ async fn delete_after_a_failure(service: &Service, is_plain: bool, is_answered: 
         author.move_to(0);
         author.sync(&id).await.unwrap();
         heal(service, &id, &members).await;
+        if ending == DeleteWhileRemoved {
+            own.delete_message(&items(own).pop().unwrap().id).await.unwrap();
+        }
         ann.invite(&["author"]).await.unwrap();
         heal(service, &id, &members).await;
+        if ending == DeleteBeforeRemoval {
+            own.delete_message(&items(own).pop().unwrap().id).await.unwrap();
+            ann.remove(&["author"]).await.unwrap();
+            author.sync(&id).await.unwrap();
+            ann.invite(&["author"]).await.unwrap();
+            heal(service, &id, &members).await;
+        }
 
         let failed = items(own).pop().unwrap();
         assert!(failed.failure.is_some() && has_secret(reader, &id), "{ending:?}");
+        assert_eq!(failed.is_deleted, matches!(ending, DeleteWhileRemoved | DeleteBeforeRemoval));
         if ending != Delete {
             own.retry(&failed.id).await.unwrap();
         }
@@ -122,7 +141,7 @@ async fn delete_after_a_failure(service: &Service, is_plain: bool, is_answered: 
             exchange(&members, &id).await;
             assert_eq!([ann, own].map(|group| items(group).pop().unwrap().text), [SECRET; 2]);
         }
-        if ending != RetryDeletion {
+        if ending != RetryDeletion && !failed.is_deleted {
             own.delete_message(&failed.id).await.unwrap();
         }
         exchange(&members, &id).await;
@@ -183,7 +202,7 @@ fn a_post_that_is_retried_in_the_next_group_of_a_direct_conversation_leaves_no_c
 #[test]
 fn a_failed_deletion_of_void_copies_does_not_delete_the_post_at_its_next_retry() {
     at_three_sites(async |service| {
-        let ([ann, _laptop, bob], _, post) = &fail_in_direct_conversation(service).await;
+        let ([ann, laptop, bob], id, post) = &fail_in_direct_conversation(service).await;
         let second = ann.direct("bob", GroupKind::Demls).await.unwrap();
         bob.sync().await.unwrap();
         ann.stop().await;
@@ -196,5 +215,22 @@ fn a_failed_deletion_of_void_copies_does_not_delete_the_post_at_its_next_retry()
         third.retry(post).await.unwrap();
         third.flush().await.unwrap();
         assert_eq!(texts(&third), [SECRET]);
+        until("the copies' deletion", || !has_secret(laptop.client(), id)).await;
+    });
+}
+
+#[test]
+fn a_deletion_of_void_copies_fails_visibly_while_the_other_person_is_gone() {
+    at_three_sites(async |service| {
+        let ([ann, laptop, _bob], id, post) = &fail_in_direct_conversation(service).await;
+        let first = ann.handle(id.into());
+        first.delete_message(post).await.unwrap();
+        let item = first.item(post).unwrap().unwrap();
+        assert!(item.is_deleted && item.failure.is_some() && !has_secret(ann.client(), id));
+
+        let second = ann.direct("bob", GroupKind::Demls).await.unwrap();
+        second.retry(post).await.unwrap();
+        until("the copies' deletion", || !has_secret(laptop.client(), id)).await;
+        assert!(items(&second).is_empty());
     });
 }

@@ -19,7 +19,7 @@ pub(crate) use self::{
     parts::{Shown, compose},
 };
 use crate::{
-    content::Content,
+    content::{Content, Part},
     limits::{MAX_ACTION_BYTES, MAX_REACTION_BYTES},
     model::AnyGroupId,
 };
@@ -171,6 +171,17 @@ impl Message {
     /// Whether only this device has it, in its outbox or as a failure.
     pub(crate) fn is_unsent(&self) -> bool {
         matches!(self.stage, Stage::Outbox { .. } | Stage::Failed { .. })
+    }
+
+    /// Whether it deletes a post or a plain message, as opposed to taking a reaction back. Needs the body.
+    pub(crate) fn deletes_item(&self) -> bool {
+        let is_deletion = self.header.kind == Kind::Deletion || self.is_placeholder();
+        is_deletion && self.content().is_some_and(|content| content.part.disposition == Part::RENDER)
+    }
+
+    /// Whether it is a failed deletion that stands for its target, because the timeline lacks that.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.is_unsent() && self.erased.is_some()
     }
 
     /// Why it has no version to show, if it has none.

@@ -214,7 +214,13 @@ impl History<'_> {
         let excuses = if item.is_own { &[][..] } else { &[ErrorReason::PermissionDenied] };
         let is_done = self.done(screen, &outcome, true, excuses);
         if (is_done || item.is_own) && !item.is_deleted {
-            self.devices[screen.at].has.take_back(&withdrawn);
+            let has = &mut self.devices[screen.at].has;
+            if reference.void_copy(&item.id).is_some() {
+                has.expect_deletion(&item.id, &withdrawn);
+            }
+            has.take_back(&withdrawn);
+        } else if is_done && reference.placeholders.contains_key(&item.id) {
+            self.devices[screen.at].has.take_back(&reference.failures(&item.id));
         }
     }
 

@@ -307,6 +307,20 @@ impl Holdings {
         }
     }
 
+    /// The user has deleted a failed post that has copies. Unless a deletion has joined the `earlier` actions, it has failed at once.
+    pub(super) fn expect_deletion(&mut self, post: &Id, earlier: &[Id]) {
+        let is_queued =
+            self.unsent.iter().any(|own| own.said.target() == Some(post) && !earlier.contains(&own.said.id));
+        if let Some(own) =
+            self.unsent.iter_mut().find(|own| !is_queued && own.has_failed && own.said.id == *post)
+        {
+            own.said = own
+                .said
+                .without_text(format!("deletion of {post}"), Kind::Deletion { target: post.clone() })
+                .into();
+        }
+    }
+
     /// The user has retried or discarded these failed messages.
     pub(super) fn take_back(&mut self, ids: &[Id]) {
         self.unsent.retain(|own| !(own.has_failed && ids.contains(&own.said.id)));

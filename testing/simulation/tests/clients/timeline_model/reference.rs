@@ -1,6 +1,9 @@
 //! The timeline rules of docs/reference/message-format.md as pure functions, with no regard for speed. Nothing here is shared with the client.
 
-use std::{collections::BTreeSet, rc::Rc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use mls_client::{AnyGroupId, app::Delivery};
 
@@ -78,6 +81,12 @@ impl std::ops::Deref for Message {
 }
 
 impl Said {
+    /// Another message of this sender in this group.
+    pub(super) fn without_text(&self, id: Id, kind: Kind) -> Said {
+        let (group, sender) = (self.group.clone(), self.sender.clone());
+        Said { id, group, sender, kind, text: String::new(), is_quiet: false, expires_ms: None }
+    }
+
     pub(super) fn person(&self) -> &str {
         person_of(&self.sender)
     }
@@ -140,6 +149,8 @@ pub(super) struct Reference {
     uncounted: Vec<Message>,
     /// What an imported archive had as deleted.
     deleted_elsewhere: BTreeSet<Id>,
+    /// The items that stand for a failed deletion, each with the id of that.
+    pub(super) placeholders: BTreeMap<Id, Id>,
     now_ms: u64,
 }
 
@@ -149,8 +160,14 @@ impl Reference {
             all.into_iter().partition(|message| message.by_member);
         let mut seen = BTreeSet::new();
         messages.retain(|message| message.kind != Kind::Void && seen.insert(message.id.clone()));
-        let mut reference =
-            Reference { person: person.into(), messages, uncounted, deleted_elsewhere, now_ms };
+        let mut reference = Reference {
+            person: person.into(),
+            messages,
+            uncounted,
+            deleted_elsewhere,
+            placeholders: BTreeMap::new(),
+            now_ms,
+        };
         let is_moot = |edit: &&Message| {
             let target =
                 edit.target().and_then(|id| reference.find(id)).filter(|target| target.stage < Stage::Queued);
@@ -160,7 +177,33 @@ impl Reference {
         };
         let moot = Vec::from_iter(reference.messages.iter().filter(is_moot).map(|edit| edit.id.clone()));
         reference.messages.retain(|message| !moot.contains(&message.id));
+        (0..reference.messages.len()).for_each(|index| reference.place_failed_deletion(index));
         reference
+    }
+
+    /// The failed deletion of a void copy shows on the item that has replaced the copy, or else as an item of its own.
+    fn place_failed_deletion(&mut self, index: usize) {
+        let failed = self.messages[index].clone();
+        let (Stage::Failed, Kind::Deletion { target }) = (failed.stage, &failed.kind) else { return };
+        let copy = self.void_copy(target);
+        if self.find(target).is_some() || copy.is_some_and(|copy| !copy.is_item() || self.has_expired(copy)) {
+            return;
+        }
+        // No two items of a history have the same text.
+        let is_retried =
+            |item: &&Message| item.sender == failed.sender && copy.is_some_and(|copy| copy.text == item.text);
+        let retried = self.shown().find(is_retried).map(|item| item.id.clone());
+        self.messages[index].said = Rc::new(match retried {
+            Some(item) => failed.without_text(failed.id.clone(), Kind::Deletion { target: item }),
+            None => {
+                self.placeholders.insert(target.clone(), failed.id.clone());
+                failed.without_text(target.clone(), Kind::Post { reply_to: None, thread: None })
+            }
+        });
+    }
+
+    pub(super) fn void_copy(&self, id: &str) -> Option<&Message> {
+        self.uncounted.iter().find(|copy| copy.id == id)
     }
 
     /// The timeline for a person who has read these messages.
@@ -228,7 +271,7 @@ impl Reference {
     pub(super) fn failures(&self, item: &str) -> Vec<Id> {
         let failed = self.messages.iter().filter(|message| message.stage == Stage::Failed);
         let own = failed.filter(|failed| self.item_of(&failed.id).is_some_and(|of| of.id == item));
-        own.map(|failed| failed.id.clone()).collect()
+        own.map(|failed| self.placeholders.get(&failed.id).unwrap_or(&failed.id).clone()).collect()
     }
 
     /// The messages that name `target` and have come at least as far as `stage`.
@@ -249,6 +292,7 @@ impl Reference {
 
     fn is_deleted(&self, message: &Message, stage: Stage) -> bool {
         self.deleted_elsewhere.contains(&message.id)
+            || (stage >= Stage::Queued && self.placeholders.contains_key(&message.id))
             || self.has_deletion(&message.id, message.person(), stage)
     }
 
@@ -303,7 +347,8 @@ impl Reference {
     pub(super) fn deleted(&self) -> impl Iterator<Item = &Message> {
         let can_be_deleted =
             |message: &&Message| message.is_item() || matches!(message.kind, Kind::Reaction { .. });
-        self.messages.iter().filter(can_be_deleted).filter(|message| self.is_deleted(message, Stage::Queued))
+        let messages = self.messages.iter().filter(|message| !self.placeholders.contains_key(&message.id));
+        messages.filter(can_be_deleted).filter(|message| self.is_deleted(message, Stage::Queued))
     }
 
     /// Whether a message is deleted by something that has come as far as `stage`, has expired, or is replaced by an edit in the log.
