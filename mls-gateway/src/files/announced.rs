@@ -2,8 +2,7 @@
 
 use std::io;
 
-use bytes::Bytes;
-use concordat_proto::files::v1::Announce;
+use concordat_proto::files::v1::{Announce, StoreResponse};
 use futures::future::try_join_all;
 
 use super::{
@@ -50,12 +49,12 @@ impl Store {
 }
 
 impl Files {
-    /// Returns the hashes of the uploads that are ignored.
+    /// Answers with the uploads that need not cross.
     pub(super) async fn note_announced(
         &self,
         store: &Store,
         announce: Announce,
-    ) -> Result<Vec<Bytes>, Refusal> {
+    ) -> Result<StoreResponse, Refusal> {
         let (Announce { hashes, files, site_now_ms }, now_ms) = (announce, store.clock.now_ms());
         if files.is_empty() {
             for hash in hashes.iter().take(ANNOUNCED_MAX) {
@@ -71,16 +70,22 @@ impl Files {
             }
             // From before the site was upgraded. No erasure would end it.
             store.backend.delete(&key(EXPECTED, &record.hash)).await?;
-            let is_ignored = match self.known_before(&sent, site_now_ms).await {
-                Ok(earlier) => earlier.is_some_and(|earlier| !earlier.has_owner_of(&sent)),
-                Err(refusal) => refusal.is_deleted(),
+            let (is_ignored, is_renewed) = match self.known_before(&sent, site_now_ms).await {
+                Ok(None) => (false, false),
+                Ok(Some(earlier)) => (!earlier.has_owner_of(&sent), earlier.has_owner_of(&sent)),
+                Err(refusal) => (refusal.is_deleted(), false),
             };
             // A small file can overtake its announcement.
-            if is_ignored || store.has_from_owner(&record).await? {
+            if is_ignored || is_renewed || store.has_from_owner(&record).await? {
                 store.end_announcement(&record).await?;
             }
-            Ok::<_, Refusal>(is_ignored.then(|| record.hash.to_vec().into()))
+            Ok::<_, Refusal>((record.hash, is_ignored, is_renewed))
         });
-        Ok(try_join_all(each).await?.into_iter().flatten().collect())
+        let mut answer = StoreResponse::default();
+        for (hash, is_ignored, is_renewed) in try_join_all(each).await? {
+            answer.ignored.extend(is_ignored.then(|| hash.to_vec().into()));
+            answer.renewed.extend(is_renewed.then(|| hash.to_vec().into()));
+        }
+        Ok(answer)
     }
 }

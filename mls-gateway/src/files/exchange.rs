@@ -213,7 +213,7 @@ impl Files {
                 return Err(Refusal::malformed("a site stores no files for other gateways"));
             }
             Request::Write(part) => return self.receive(store, part).await,
-            Request::Announce(announce) => answer.ignored = self.note_announced(store, announce).await?,
+            Request::Announce(announce) => return self.note_announced(store, announce).await,
         }
         Ok(answer)
     }

@@ -21,6 +21,8 @@ struct Count {
     added: u64,
     added_before_listing: u64,
     reserved: u64,
+    /// When a file last stopped counting, unless a listing has begun and ended since.
+    freed_at: Option<Instant>,
 }
 
 impl Count {
@@ -63,6 +65,16 @@ impl Ledger {
         self.counts.lock().get(&account).is_some_and(|count| count.is_newer_than(age))
     }
 
+    /// A file has stopped counting against a person's quota.
+    pub(super) fn note_freed(&self, person: Digest) {
+        self.counts.lock().entry(Some(person)).and_modify(|count| count.freed_at = Some(Instant::now()));
+    }
+
+    /// Whether a count is known to be too high.
+    pub(super) fn has_freed(&self, account: Account) -> bool {
+        self.counts.lock().get(&account).is_some_and(|count| count.freed_at.is_some())
+    }
+
     /// Replaces a count with the result of a listing.
     pub(super) async fn recount<E>(
         &self,
@@ -70,11 +82,13 @@ impl Ledger {
         listing: impl Future<Output = Result<u64, E>>,
     ) -> Result<(), E> {
         let added = self.counts.lock().get(&account).map_or(0, |count| count.added);
+        let began = Instant::now();
         let listed = listing.await?;
         let mut counts = self.counts.lock();
         let count = counts.entry(account).or_default();
         (count.listed, count.listed_at, count.added_before_listing) =
             (listed, Some(Instant::now()), added.min(count.added));
+        count.freed_at.take_if(|at| *at < began);
         if account.is_none() {
             metrics::attachment_store(count.stored(), self.store_limit);
             counts.retain(|_, count| count.reserved > 0 || count.is_newer_than(2 * LISTING_TTL));

@@ -42,7 +42,7 @@ impl Files {
 
     /// `None` if this person has no current upload of the file.
     async fn renew_stored(&self, store: &Store, renewal: Renewal<'_>) -> Result<Option<State>, Refusal> {
-        let _adding = store.adding[usize::from(renewal.upload.hash[0])].lock().await;
+        let adding = store.adding[usize::from(renewal.upload.hash[0])].lock().await;
         let own = store.uploads_by_owner(&renewal.upload).await?;
         let Some(&old) = own.iter().filter(|own| !store.is_over(own)).max_by_key(|own| own.stored_ms) else {
             return Ok(None);
@@ -53,7 +53,14 @@ impl Files {
         }
         if let Some(site) = &self.site {
             let Some(region) = renewal.region else { return Ok(Some(State::Unknown)) };
-            site.queue_copy(&old, region).await?;
+            let quota = store.reserve_quota(&old).await?;
+            // It may become the only copy, and its owner still has the bytes now.
+            if store.is_damaged(&old).await? {
+                drop(adding);
+                store.delete_uploads(&old.hash, |copy| own.contains(copy)).await?;
+                return Ok(Some(State::Unknown));
+            }
+            site.queue_copy(&old, region, quota).await?;
         }
         let new = Record { stored_ms: old.stored_ms + (age - age % step) as u64, ..old };
         store.backend.mark(&new.owner_key()).await?;

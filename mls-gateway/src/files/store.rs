@@ -16,6 +16,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use group_log::account::digest;
 use parking_lot::Mutex;
 use service_kit::clock::SharedClock;
+use sha2::{Digest, Sha256};
 use tempfile::{TempDir, TempPath};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -229,6 +230,18 @@ impl Store {
         Ok(chunks.try_collect::<Vec<_>>().await?.concat().into())
     }
 
+    /// Reads the whole file.
+    pub(super) async fn is_damaged(&self, record: &Record) -> io::Result<bool> {
+        let chunks = self.read(record, 0..record.size).await?;
+        match chunks
+            .try_fold(Sha256::new(), |hasher, chunk| blocking(move || Ok(hasher.chain_update(chunk))))
+            .await
+        {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(true),
+            hasher => Ok(hasher?.finalize()[..] != record.hash),
+        }
+    }
+
     /// Makes room for a file, within the quota of `person` if there is one.
     pub(super) async fn reserve(&self, record: &Record, person: Account) -> Result<Reservation, Refusal> {
         match self.reserve_free(record, person).await {
@@ -275,7 +288,8 @@ impl Store {
             return Ok(reservation);
         }
         // Some files may have been deleted since.
-        self.count(person, Duration::from_secs(1)).await?;
+        let age = if self.ledger.has_freed(person) { Duration::ZERO } else { Duration::from_secs(1) };
+        self.count(person, age).await?;
         reserve()
     }
 

@@ -2,6 +2,7 @@
 //! Both queues are empty files in the store's folder.
 
 mod fetch;
+mod obstacles;
 mod pace;
 mod send;
 

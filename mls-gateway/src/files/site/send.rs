@@ -1,9 +1,6 @@
 //! The files that were uploaded at this site, until their region has them.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    io,
-};
+use std::{collections::BTreeMap, io};
 
 use concordat_proto::files::v1::{Announce, StoreResponse, store_request::Request};
 use group_log::account::Digest;
@@ -13,12 +10,13 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Backlog, POLL_INTERVAL, Site, pace::Pace, retry_pause};
+use super::{Backlog, POLL_INTERVAL, Site, obstacles::Obstacles, pace::Pace};
 use crate::files::{
     Files, Hash,
     announced::ANNOUNCED_MAX,
     backend::Backend,
     exchange::Peer,
+    ledger::Reservation,
     record::{Record, parse_hash},
     refusal::Refusal,
     store::{State, Store},
@@ -30,12 +28,12 @@ const STORE_ATTEMPTS: u32 = 9;
 
 /// Ordered by the time of the upload.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Queued {
-    at_ms: u64,
-    hash: Hash,
-    owner: Digest,
-    size: u64,
-    region: String,
+pub(super) struct Queued {
+    pub(super) at_ms: u64,
+    pub(super) hash: Hash,
+    pub(super) owner: Digest,
+    pub(super) size: u64,
+    pub(super) region: String,
 }
 
 impl Queued {
@@ -129,64 +127,6 @@ impl Outgoing {
     }
 }
 
-/// What a refusal is about. Only the files with the same obstacle wait for it.
-#[derive(PartialEq, Eq, Hash)]
-enum Obstacle {
-    Region(String),
-    Quota(String, Digest),
-    File(Hash),
-}
-
-struct Backoff {
-    /// In a row.
-    failures: u32,
-    until: Instant,
-    /// If room is lacking: smaller files may still fit.
-    least_size: Option<u64>,
-}
-
-#[derive(Default)]
-struct Obstacles(HashMap<Obstacle, Backoff>);
-
-impl Obstacles {
-    fn of(file: &Queued) -> [Obstacle; 3] {
-        [
-            Obstacle::Region(file.region.clone()),
-            Obstacle::Quota(file.region.clone(), file.owner),
-            Obstacle::File(file.hash),
-        ]
-    }
-
-    /// Without room each file is still offered once, or one that the region has deleted would stay readable here.
-    fn hold(&self, file: &Queued, lacked_room: bool) -> bool {
-        let is_meant = |least_size| lacked_room && file.size >= least_size;
-        Self::of(file)
-            .iter()
-            .filter_map(|obstacle| self.0.get(obstacle))
-            .any(|backoff| Instant::now() < backoff.until && backoff.least_size.is_none_or(is_meant))
-    }
-
-    fn note(&mut self, file: &Queued, refusal: &Refusal) {
-        let [region, quota, own] = Self::of(file);
-        let (obstacle, least_size) = match &refusal.0.reason[..] {
-            "STORE_UNAVAILABLE" => (region, None),
-            // Half, so that a long backlog costs few attempts.
-            "STORE_FULL" => (region, Some(file.size / 2)),
-            "QUOTA" => (quota, Some(file.size / 2)),
-            _ => (own, None),
-        };
-        let failures = self.0.get(&obstacle).map_or(1, |backoff| backoff.failures + 1);
-        self.0.insert(
-            obstacle,
-            Backoff { failures, until: Instant::now() + retry_pause(failures), least_size },
-        );
-    }
-
-    fn clear(&mut self, file: &Queued) {
-        Self::of(file).iter().for_each(|obstacle| _ = self.0.remove(obstacle));
-    }
-}
-
 /// Why a file of this site's own store cannot be sent.
 fn unreadable(error: io::Error) -> Refusal {
     Refusal::new(500, "UNREADABLE", error)
@@ -215,8 +155,12 @@ impl Site {
     }
 
     /// Queues a copy again, for the region to renew its file. The bytes cross only if that has expired, so the copy stays until then.
-    pub(in crate::files) async fn queue_copy(&self, copy: &Record, region: &str) -> Result<(), Refusal> {
-        let mut quota = self.store.reserve_quota(copy).await?;
+    pub(in crate::files) async fn queue_copy(
+        &self,
+        copy: &Record,
+        region: &str,
+        mut quota: Reservation,
+    ) -> io::Result<()> {
         let file = Queued { at_ms: self.store.clock.now_ms(), ..Queued::new(copy, region.into()) };
         self.store.local.mark(&file.key()).await?;
         self.store.unsent.lock().insert(file.hash);
@@ -259,6 +203,8 @@ impl Site {
                         if answer.ignored.iter().any(|hash| hash[..] == file.hash) {
                             // After a failure, it is dropped when its turn comes.
                             _ = self.drop_ignored(file).await;
+                        } else if answer.renewed.iter().any(|hash| hash[..] == file.hash) {
+                            self.dequeue(file).await;
                         }
                     }
                     obstacles.clear(&first);
@@ -274,11 +220,22 @@ impl Site {
         Ok(())
     }
 
+    /// Its owner can then upload it again.
+    async fn drop_if_damaged(&self, file: &Queued) -> io::Result<()> {
+        match self.upload_of(file).await? {
+            Some(upload) if self.store.is_damaged(&upload).await? => {
+                self.store.delete_uploads(&file.hash, |_| true).await
+            }
+            _ => Ok(()),
+        }
+    }
+
     async fn dequeue(&self, file: &Queued) {
         // If this fails, the region answers after the next start that it has the file.
         _ = self.store.local.delete(&file.key()).await;
         if self.outgoing.files.lock().remove(file).is_some() {
             self.store.unsent.lock().remove(&file.hash);
+            self.store.ledger.note_freed(file.owner);
         }
     }
 
@@ -323,6 +280,7 @@ impl Site {
                         file = hex::encode(file.hash),
                         "an attachment was damaged on a disk, and is not sent"
                     );
+                    _ = self.drop_if_damaged(&file).await;
                 }
                 Err(refusal) if !refusal.is_deleted() => {
                     tracing::warn!(region = file.region, %refusal, "an attachment stays in this site's backlog");
@@ -399,29 +357,4 @@ fn destination(files: &Files, file: &Queued) -> Peer {
         all.live_shards().any(|shard| concordat_proto::catalogue::region_of(&shard.cell) == file.region)
     });
     Peer::InRegion(if exists { &file.region } else { &cluster.region }.clone())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_file_that_does_not_fit_holds_up_no_small_or_new_one() {
-        let file = |owner, size| Queued {
-            at_ms: 0,
-            hash: [owner; 32],
-            owner: [owner; 16],
-            size,
-            region: "main".into(),
-        };
-        let held = |refusal| {
-            let mut obstacles = Obstacles::default();
-            obstacles.note(&file(1, 900), &refusal);
-            [(1, 900, true), (2, 900, true), (1, 9, true), (1, 900, false)]
-                .map(|(owner, size, lacked_room)| obstacles.hold(&file(owner, size), lacked_room))
-        };
-        assert_eq!(held(Refusal::quota(1)), [true, false, false, false]);
-        assert_eq!(held(Refusal::disk_full()), [true, true, false, false]);
-        assert_eq!(held(Refusal::unavailable("")), [true; 4]);
-    }
 }

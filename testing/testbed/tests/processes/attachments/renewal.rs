@@ -83,11 +83,23 @@ async fn ship_with_copies(flags_aboard: &[&str], files: &[File]) -> Ship {
     let ann = Caller::new(&ship.cluster, &ship.aboard(0), "ann").unwrap();
     until_got(&ann, &File::random(16), refused("404 NOT_FOUND")).await;
     for file in files {
-        until("room in the quota", async || ann.put(file).await.is_ok()).await;
+        assert_eq!(ann.put(file).await, Ok(201));
         until_sent(&ship.aboard(0)).await;
     }
     ship.line.cut(Cut::Reset).unwrap();
     ship
+}
+
+/// Renewals at once make one entry, as soon as the copy is old enough.
+async fn renew_until_queued(owner: &Caller, file: &File, site: &Gateway) {
+    let before = count(site, "outgoing");
+    until("the copy to be old enough", async || {
+        let answers = futures::future::join_all([(); 4].map(|()| owner.renew(file, false))).await;
+        assert!(answers.iter().all(|answer| *answer == Ok(204)), "{answers:?}");
+        count(site, "outgoing") > before
+    })
+    .await;
+    assert_eq!(count(site, "outgoing"), before + 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,13 +109,7 @@ async fn a_file_that_has_expired_ashore_crosses_again_for_its_owner() {
     let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "ann").unwrap();
     let (ashore, neighbour) = (at(&ship.ashore()), at(&ship.aboard(1)));
     until_got(&neighbour, file, Ok(())).await;
-    until("the copy to be old enough", async || {
-        let answers = futures::future::join_all([(); 4].map(|()| neighbour.renew(file, false))).await;
-        assert!(answers.iter().all(|answer| *answer == Ok(204)), "{answers:?}");
-        count(&ship.aboard(0), "outgoing") > 0
-    })
-    .await;
-    assert_eq!(count(&ship.aboard(0), "outgoing"), 1);
+    renew_until_queued(&neighbour, file, &ship.aboard(0)).await;
     restart(&ship.aboard(0)).await;
     until_got(&ashore, file, refused("410 DELETED")).await;
     ship.line.up(Quality::default()).unwrap();
@@ -116,10 +122,7 @@ async fn a_full_site_renews_a_copy_in_place_and_within_the_quota() {
     let ship = ship_with_copies(&["store-bytes=600000", "person-bytes=300000"], files).await;
     let site = &ship.aboard(0);
     let [ann, eve] = ["ann", "eve"].map(|person| Caller::new(&ship.cluster, site, person).unwrap());
-    until("room in the quota", async || {
-        ann.renew(renewed, false).await.is_ok() && count(site, "outgoing") > 0
-    })
-    .await;
+    renew_until_queued(&ann, renewed, site).await;
     assert_eq!(
         (ann.renew(older, false).await, eve.renew(older, false).await),
         (refused("507 QUOTA"), Ok(204))
@@ -137,6 +140,27 @@ async fn a_full_site_renews_a_copy_in_place_and_within_the_quota() {
     assert!(ship.line.traffic().unwrap().since(start).outbound < 300_000);
     let left = || ["files", "owners", "shared"].map(|folder| count(site, folder));
     until("the copies to expire", async || left() == [0; 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_waits_for_no_backlog_and_a_damaged_copy_is_uploaded_again() {
+    let files @ [whole, damaged] = &[(); 2].map(|()| File::random(5000));
+    let ship = ship_with_copies(&[], files).await;
+    let site = &ship.aboard(0);
+    let ann = Caller::new(&ship.cluster, site, "ann").unwrap();
+    ann.put(&File::random(10_000_000)).await.unwrap();
+    renew_until_queued(&ann, whole, site).await;
+
+    let path = site.data_dir().join("attachments/files").join(&damaged.hash);
+    let mut stored = fs::read(&path).unwrap();
+    stored[100] ^= 1;
+    fs::write(path, stored).unwrap();
+    until("the site to ask for it", async || ann.renew(damaged, false).await == refused("404 NOT_FOUND"))
+        .await;
+    assert_eq!((ann.renew(damaged, true).await, ann.get(damaged).await), (Ok(201), Ok(())));
+
+    ship.line.up(SATELLITE).unwrap();
+    shows(site, "attachment_backlog_files", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
