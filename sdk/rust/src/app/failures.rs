@@ -11,15 +11,20 @@ use crate::{
     store::{deletions, pages::Reader, timeline},
 };
 
+/// Whether an action deletes the item itself, as opposed to the void copies that it has left under a former id.
+fn deletes(action: &Message, item: &Message) -> bool {
+    action.header.kind == Kind::Deletion && action.header.target_id() == Some(item.header.id)
+}
+
 impl Group {
     /// Queues again what has failed of the item with this id: the message itself, or this device's edits, deletion and reactions. A message
     /// gets a new id if its direct conversation continues in another group.
     pub async fn retry(&self, id: &str) -> Result<(), Error> {
         let ((item, failed), group) = (self.failed(id)?, self.recipient()?);
-        let is_deleted = |of: &Message| {
-            of.is_placeholder() || of.header.kind == Kind::Deletion && of.header.target_id() == Some(item)
-        };
-        let is_deleted = failed.iter().any(is_deleted);
+        let is_deleted = item.is_placeholder() || failed.iter().any(|failed| deletes(failed, &item));
+        if is_deleted {
+            self.check_may_delete(&item)?;
+        }
         for (message, content) in self.read(|timeline| group.rewrite_failed(&timeline.reader))? {
             if failed.iter().any(|failed| failed.header.id == message.header.id) {
                 group.queue_again(&message, content, is_deleted)?;
@@ -97,24 +102,55 @@ impl Group {
         self.failed(id)?.1.iter().try_for_each(|message| self.take_back_with_actions(message))
     }
 
-    /// The current id of an item, and what has failed of it.
-    fn failed(&self, id: &str) -> Result<(MessageId, Vec<Message>), Error> {
+    /// An item, and what has failed of it.
+    fn failed(&self, id: &str) -> Result<(Message, Vec<Message>), Error> {
         let id = message_id(id)?;
-        let (id, failed) = self.read(|timeline| {
-            let id = timeline.reader.item(&id)?.map_or(id, |item| item.header.id);
-            let failures = timeline.reader.failures()?.into_iter();
-            Ok((
-                id,
-                Vec::from_iter(failures.filter(|(item, _)| *item == id).map(|(_, failed)| failed.clone())),
-            ))
-        })?;
-        if failed.is_empty() {
-            return Err(Error::new(
+        let item = self.read(|timeline| Ok(timeline.reader.item(&id)?))?;
+        let failed = item.as_ref().map(|item| self.failures_of(item)).transpose()?;
+        item.zip(failed.filter(|failed| !failed.is_empty())).ok_or_else(|| {
+            Error::new(
                 ErrorReason::UnknownMessage,
                 "nothing of that item has failed; pass the `id` of an item with a `failure`",
-            ));
+            )
+        })
+    }
+
+    pub(super) fn failures_of(&self, item: &Message) -> Result<Vec<Message>, Error> {
+        self.read(|timeline| {
+            let failures = timeline.reader.failures()?.into_iter();
+            Ok(failures.filter(|(id, _)| *id == item.header.id).map(|(_, failed)| failed.clone()).collect())
+        })
+    }
+
+    /// Once an item is deleted, its failed actions are needless. Only the deletions of its former copies still have to be sent.
+    pub(super) fn end_failed_actions(&self, item: &Message, failed: &[Message]) -> Result<(), Error> {
+        for action in failed.iter().filter(|action| action.header.id != item.header.id) {
+            if let Some(deletion) =
+                action.content().filter(|_| action.deletes_item() && !deletes(action, item))
+                && self.queue_void_deletion(deletion)?.is_some()
+            {
+                continue;
+            }
+            self.take_back(action)?;
         }
-        Ok((id, failed))
+        Ok(())
+    }
+
+    /// Queues the deletion of void copies, or returns why it cannot. Unlike other actions, this accepts no invitation.
+    fn queue_void_deletion(&self, deletion: Content) -> Result<Option<Unsent>, Error> {
+        let Some(newest) = self.parts()?.pop().filter(|newest| newest.is_open() && !newest.is_unaccepted())
+        else {
+            return Ok(Some(Unsent::NotMember));
+        };
+        if newest.recipient().is_err() {
+            return Ok(Some(Unsent::NoRecipient));
+        }
+        let written =
+            newest.write(Content { room_uri: Some(content::room_uri(&newest.id)), ..deletion }, true);
+        Ok(written.err().map(|error| match error.reason {
+            ErrorReason::Leaving => Unsent::NotMember,
+            _ => Unsent::Refused(error.to_string()),
+        }))
     }
 
     pub(super) fn delivered_as(&self, unsent: &Message) -> Result<Option<Reference>, Error> {
@@ -141,28 +177,17 @@ impl Group {
         actions.iter().try_for_each(|action| self.take_back(action).map(drop))
     }
 
-    /// Deletes the void copies of a message that was taken back. Unlike other actions, this accepts no invitation.
+    /// Deletes the void copies of a message that was taken back.
     pub(super) fn delete_void(&self, unsent: &Message, copy: Reference) -> Result<(), Error> {
         let client = self.app.client();
         client.write_timeline(|db| deletions::erase_void(db, &unsent.group, &copy.preferred()))?;
         self.discard_actions_on_copy(unsent, copy)?;
-        let deletion_in = |group: &Group| {
-            let mut deletion =
-                Content { replaces: Some(copy.id), ..group.content(Part::new(Part::RENDER, Body::Null)) };
-            set_target(&mut deletion, copy);
-            deletion
-        };
-        let why = match self.parts()?.pop().filter(|newest| newest.is_open() && !newest.is_unaccepted()) {
-            None => Unsent::NotMember,
-            Some(newest) if newest.recipient().is_err() => Unsent::NoRecipient,
-            Some(newest) => match newest.write(deletion_in(&newest), true) {
-                Ok(_) => return Ok(()),
-                Err(error) if error.reason == ErrorReason::Leaving => Unsent::NotMember,
-                Err(error) => Unsent::Refused(error.to_string()),
-            },
-        };
-        let deletion = deletion_in(&self.app.handle(unsent.group.clone())).encode();
-        client.write_timeline(|db| deletions::keep_failed(db, unsent, &copy.preferred(), deletion, &why))?;
+        let mut deletion = self.app.handle(unsent.group.clone()).content(Part::new(Part::RENDER, Body::Null));
+        deletion.replaces = Some(copy.id);
+        set_target(&mut deletion, copy);
+        let encoded = deletion.encode();
+        let Some(why) = self.queue_void_deletion(deletion)? else { return Ok(()) };
+        client.write_timeline(|db| deletions::keep_failed(db, unsent, &copy.preferred(), encoded, &why))?;
         client.announce(unsent.group.clone(), Scope::Timeline);
         Ok(())
     }

@@ -140,32 +140,33 @@ impl Group {
         if message.is_placeholder() {
             return self.retry(&id.to_string()).await;
         }
-        let may_delete = self.app.is_own(&message.sender)
-            || self.app.handle(message.group.clone()).is_admin().unwrap_or(false);
+        let permission = self.check_may_delete(&message);
         // An erased message is deleted once more, because its author may have repeated it for a member who joined later.
         if is_deleted
-            && !(may_delete
+            && !(permission.is_ok()
                 && message.end().is_some()
                 && unsent.is_empty()
                 && self.recipient().is_ok_and(|group| group.is_open()))
         {
             return Ok(());
         }
-        if !may_delete {
-            // Fails if this client is no longer a member.
-            self.app.handle(message.group.clone()).is_admin()?;
-            return Err(Error::new(
-                ErrorReason::PermissionDenied,
-                "only its author or an admin can delete a message",
-            ));
+        permission?;
+        for queued in unsent.iter().filter(|unsent| matches!(unsent.stage, Stage::Outbox { .. })) {
+            self.take_back(queued)?;
         }
-        for about_it in &unsent {
-            self.take_back(about_it)?;
-        }
+        let failed = self.failures_of(&message)?;
         match self.delivered_as(&message)? {
-            Some(copy) if self.take_back(&message)? => self.delete_void(&message, copy),
-            _ => self.retract(&message, Part::RENDER).await,
+            Some(copy) if self.take_back(&message)? => self.delete_void(&message, copy)?,
+            _ => self.retract(&message, Part::RENDER).await?,
         }
+        self.end_failed_actions(&message, &failed)
+    }
+
+    pub(super) fn check_may_delete(&self, item: &Message) -> Result<(), Error> {
+        if self.app.is_own(&item.sender) || self.app.handle(item.group.clone()).is_admin()? {
+            return Ok(());
+        }
+        Err(Error::new(ErrorReason::PermissionDenied, "only its author or an admin can delete a message"))
     }
 
     /// How a reply names a message: by its newest version that others can know, as MIMI content asks. An unknown id stays as it is.

@@ -145,15 +145,18 @@ impl<'a> Reader<'a> {
                 (placeholder.header.id, placeholder.header.kind, placeholder.header.target) =
                     (id, Kind::Post, None);
                 (placeholder.erased, placeholder.is_quiet) = (Some(Erased::Deleted), false);
+                if let Some(stored) = stored {
+                    placeholder.sender = stored.sender;
+                }
             }
         }
         Ok(())
     }
 
-    /// The id of the failed plain message of which this is the void copy.
+    /// The id under which a plain message has failed, if this is its void copy and it still has an item.
     fn failed_as(&self, copy: &Message) -> Result<Option<MessageId>, StoreError> {
         let id = rows::item_of(self.rows.db, copy)?.map(|item| LocalId::Queued(item).encode(&copy.group));
-        Ok(id.filter(|id| self.unsent.iter().any(|unsent| unsent.header.id == *id)))
+        Ok(id.map(|id| self.item(&id)).transpose()?.flatten().and(id))
     }
 
     /// Leaves out the outbox, which is costly to load for each event.

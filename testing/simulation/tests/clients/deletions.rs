@@ -2,7 +2,7 @@
 
 use mls_client::{
     AnyGroupId, Client, GroupId, Role,
-    app::{App, GroupKind},
+    app::{App, ErrorReason, GroupKind},
 };
 
 use crate::{
@@ -83,6 +83,7 @@ enum Ending {
     DeleteWhileRemoved,
     /// And retry after another removal has made the deletion fail.
     DeleteBeforeRemoval,
+    DeleteAfterRetryHasFailed,
 }
 
 /// A site delivers a message while its author is removed ashore. After a new invitation, no way of deleting it leaves a copy.
@@ -95,7 +96,9 @@ async fn delete_after_a_failure(service: &Service, is_plain: bool, is_answered: 
     };
     // A plain message cannot be deleted before it is answered.
     let last = (is_answered || !is_plain).then_some(RetryDeletion);
-    let last = last.into_iter().chain(is_answered.then_some(DeleteWhileRemoved));
+    let last = last
+        .into_iter()
+        .chain([DeleteWhileRemoved, DeleteAfterRetryHasFailed].into_iter().filter(|_| is_answered));
     for ending in [Delete, DeleteWhileRetryIsQueued, DeleteAfterRetryIsSent, DeleteBeforeRemoval]
         .into_iter()
         .chain(last)
@@ -123,8 +126,14 @@ async fn delete_after_a_failure(service: &Service, is_plain: bool, is_answered: 
         }
         ann.invite(&["author"]).await.unwrap();
         heal(service, &id, &members).await;
-        if ending == DeleteBeforeRemoval {
-            own.delete_message(&items(own).pop().unwrap().id).await.unwrap();
+        if matches!(ending, DeleteBeforeRemoval | DeleteAfterRetryHasFailed) {
+            let failed = items(own).pop().unwrap().id;
+            if ending == DeleteBeforeRemoval {
+                own.delete_message(&failed).await
+            } else {
+                own.retry(&failed).await
+            }
+            .unwrap();
             ann.remove(&["author"]).await.unwrap();
             author.sync(&id).await.unwrap();
             ann.invite(&["author"]).await.unwrap();
@@ -134,7 +143,7 @@ async fn delete_after_a_failure(service: &Service, is_plain: bool, is_answered: 
         let failed = items(own).pop().unwrap();
         assert!(failed.failure.is_some() && has_secret(reader, &id), "{ending:?}");
         assert_eq!(failed.is_deleted, matches!(ending, DeleteWhileRemoved | DeleteBeforeRemoval));
-        if ending != Delete {
+        if !matches!(ending, Delete | DeleteAfterRetryHasFailed) {
             own.retry(&failed.id).await.unwrap();
         }
         if ending == DeleteAfterRetryIsSent {
@@ -232,5 +241,32 @@ fn a_deletion_of_void_copies_fails_visibly_while_the_other_person_is_gone() {
         second.retry(post).await.unwrap();
         until("the copies' deletion", || !has_secret(laptop.client(), id)).await;
         assert!(items(&second).is_empty());
+    });
+}
+
+#[test]
+fn a_failed_deletion_stays_while_its_author_is_removed_or_no_longer_an_admin() {
+    at_three_sites(async |service| {
+        let (members, id) = story(service, &["ann", "bob"]).await;
+        let [ann, bob] = &handles(&members, &id)[..] else { panic!() };
+        ann.set_role("bob", Role::Admin).await.unwrap();
+        let posts @ [hers, his] = &[ann.post("hers").await.unwrap(), bob.post("his").await.unwrap()];
+        bob.react(his, "+").await.unwrap();
+        exchange(&members, &id).await;
+        bob.unreact(his, "+").await.unwrap();
+        for post in posts {
+            bob.delete_message(post).await.unwrap();
+        }
+        ann.remove(&["bob"]).await.unwrap();
+        members[1].sync(&id).await.unwrap();
+        let failures = || [hers, his].map(|post| bob.item(post).unwrap().unwrap().failure.is_some());
+        bob.delete_message(his).await.unwrap_err();
+        assert_eq!(failures(), [true; 2]);
+
+        ann.invite(&["bob"]).await.unwrap();
+        heal(service, &id, &members).await;
+        assert_eq!(bob.retry(hers).await.unwrap_err().reason, ErrorReason::PermissionDenied);
+        bob.delete_message(his).await.unwrap();
+        assert_eq!(failures(), [true, false]);
     });
 }

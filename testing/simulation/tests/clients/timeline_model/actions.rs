@@ -208,17 +208,17 @@ impl History<'_> {
         let device = &self.devices[screen.at];
         let reference = device.reference(&self.ledger, &screen.conversation);
         let is_about_it = |message: &&Message| message.id == item.id || message.target() == Some(&item.id);
-        let withdrawn =
+        let earlier =
             Vec::from_iter(reference.messages.iter().filter(is_about_it).map(|message| message.id.clone()));
         let outcome = screen.group.delete_message(&item.id).await;
         let excuses = if item.is_own { &[][..] } else { &[ErrorReason::PermissionDenied] };
         let is_done = self.done(screen, &outcome, true, excuses);
-        if (is_done || item.is_own) && !item.is_deleted {
+        if is_done && !item.is_deleted {
             let has = &mut self.devices[screen.at].has;
             if reference.void_copy(&item.id).is_some() {
-                has.expect_deletion(&item.id, &withdrawn);
+                has.expect_deletion(&item.id, &earlier);
             }
-            has.take_back(&withdrawn);
+            has.take_back(&reference.failures(&item.id));
         } else if is_done && reference.placeholders.contains_key(&item.id) {
             self.devices[screen.at].has.take_back(&reference.failures(&item.id));
         }
@@ -246,7 +246,9 @@ impl History<'_> {
         };
         let before = queued(self);
         let outcome = if is_retry { screen.group.retry(&id).await } else { screen.group.discard(&id) };
-        if self.done(screen, &outcome, false, &[]) {
+        let excuses =
+            if item.is_own || !has_failed_deletion { &[][..] } else { &[ErrorReason::PermissionDenied] };
+        if self.done(screen, &outcome, false, excuses) {
             self.devices[screen.at].has.take_back(&failed);
             let (added, expected) = (queued(self) - before, if is_retry { least..=most } else { 0..=0 });
             assert!(expected.contains(&added), "{added} are queued, instead of {expected:?}");

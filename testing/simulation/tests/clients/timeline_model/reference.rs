@@ -196,8 +196,12 @@ impl Reference {
         self.messages[index].said = Rc::new(match retried {
             Some(item) => failed.without_text(failed.id.clone(), Kind::Deletion { target: item }),
             None => {
+                let sender = copy.unwrap_or(&failed).sender.clone();
                 self.placeholders.insert(target.clone(), failed.id.clone());
-                failed.without_text(target.clone(), Kind::Post { reply_to: None, thread: None })
+                Said {
+                    sender,
+                    ..failed.without_text(target.clone(), Kind::Post { reply_to: None, thread: None })
+                }
             }
         });
     }
