@@ -44,15 +44,14 @@ fn best(hash: &Hash, answers: impl Iterator<Item = (Peer, StoreResponse)>) -> Fo
 
 impl Files {
     pub(super) async fn own_state(&self, hash: &Hash, purpose: Purpose<'_>) -> Result<State, Refusal> {
-        match (&self.store, purpose) {
-            (Some(store), Purpose::Read) => Ok(store.state_for_reader(hash).await?),
-            (Some(store), Purpose::Upload { before_ms, renewal }) => {
-                let state = store.state_before(hash, before_ms).await?;
-                let Some(renewal) = renewal else { return Ok(state) };
-                self.renew(store, renewal, state).await
-            }
-            (None, _) => Ok(State::Unknown),
-        }
+        let Some(store) = &self.store else { return Ok(State::Unknown) };
+        store.drop_if_unreadable(hash).await?;
+        let Purpose::Upload { before_ms, renewal } = purpose else {
+            return Ok(store.state_for_reader(hash).await?);
+        };
+        let state = store.state_before(hash, before_ms).await?;
+        let Some(renewal) = renewal else { return Ok(state) };
+        self.renew(store, renewal, state).await
     }
 
     fn find(&self, hash: &Hash, purpose: Purpose<'_>) -> Request {

@@ -25,6 +25,10 @@ const LISTINGS_MAX: usize = 64;
 /// The oldest copies that an eviction considers. Even the smallest make room for the largest file.
 const EVICTED_MAX: usize = 4096;
 
+fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+}
+
 impl Store {
     pub(super) async fn keep_sweeping(&self) {
         loop {
@@ -126,6 +130,22 @@ impl Store {
         Ok(())
     }
 
+    /// Drops a site's copy whose header is damaged, so that it can be fetched or uploaded again. Its other names stay until they expire.
+    pub(super) async fn drop_if_unreadable(&self, hash: &Hash) -> io::Result<()> {
+        let is_unreadable = async || {
+            self.record(hash).await.is_err_and(|error| is_damage(&error))
+                && !self.unsent.lock().contains(hash)
+        };
+        if self.is_site && is_unreadable().await {
+            let _adding = self.adding[usize::from(hash[0])].lock().await;
+            // Another request may have replaced it meanwhile.
+            if is_unreadable().await {
+                self.backend.delete(&key(FILES, hash)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes those uploads of a file that `is_meant` chooses.
     pub(super) async fn delete_uploads(
         &self,
@@ -149,9 +169,7 @@ impl Store {
     pub(super) async fn delete(&self, record: &Record) -> io::Result<()> {
         let _adding = self.adding[usize::from(record.hash[0])].lock().await;
         let first = match self.record(&record.hash).await {
-            Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
-                Some(*record)
-            }
+            Err(error) if is_damage(&error) => Some(*record),
             stored => stored?,
         };
         let further = self.further_uploads(&record.hash).await?;

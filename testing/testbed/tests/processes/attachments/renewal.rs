@@ -144,20 +144,22 @@ async fn a_full_site_renews_a_copy_in_place_and_within_the_quota() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewal_waits_for_no_backlog_and_a_damaged_copy_is_uploaded_again() {
-    let files @ [whole, damaged] = &[(); 2].map(|()| File::random(5000));
+    let files @ [whole, in_header, in_content] = &[(); 3].map(|()| File::random(5000));
     let ship = ship_with_copies(&[], files).await;
     let site = &ship.aboard(0);
     let ann = Caller::new(&ship.cluster, site, "ann").unwrap();
     ann.put(&File::random(10_000_000)).await.unwrap();
     renew_until_queued(&ann, whole, site).await;
 
-    let path = site.data_dir().join("attachments/files").join(&damaged.hash);
-    let mut stored = fs::read(&path).unwrap();
-    stored[100] ^= 1;
-    fs::write(path, stored).unwrap();
-    until("the site to ask for it", async || ann.renew(damaged, false).await == refused("404 NOT_FOUND"))
-        .await;
-    assert_eq!((ann.renew(damaged, true).await, ann.get(damaged).await), (Ok(201), Ok(())));
+    for (damaged, offset) in [(in_header, 0), (in_content, 100)] {
+        let path = site.data_dir().join("attachments/files").join(&damaged.hash);
+        let mut stored = fs::read(&path).unwrap();
+        stored[offset] ^= 1;
+        fs::write(path, stored).unwrap();
+        until("the site to ask for it", async || ann.renew(damaged, false).await == refused("404 NOT_FOUND"))
+            .await;
+        assert_eq!((ann.renew(damaged, true).await, ann.get(damaged).await), (Ok(201), Ok(())));
+    }
 
     ship.line.up(SATELLITE).unwrap();
     shows(site, "attachment_backlog_files", 1).await;
