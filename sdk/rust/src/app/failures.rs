@@ -20,11 +20,13 @@ impl Group {
     /// Queues again what has failed of the item with this id: the message itself, or this device's edits, deletion and reactions. A message
     /// gets a new id if its direct conversation continues in another group.
     pub async fn retry(&self, id: &str) -> Result<(), Error> {
-        let ((item, failed), group) = (self.failed(id)?, self.recipient()?);
+        let (item, failed) = self.failed(id)?;
         let is_deleted = item.is_placeholder() || failed.iter().any(|failed| deletes(failed, &item));
         if is_deleted {
             self.check_may_delete(&item)?;
         }
+        // After the check, because it accepts an invitation.
+        let group = self.recipient()?;
         for (message, content) in self.read(|timeline| group.rewrite_failed(&timeline.reader))? {
             if failed.iter().any(|failed| failed.header.id == message.header.id) {
                 group.queue_again(&message, content, is_deleted)?;

@@ -127,38 +127,40 @@ impl Group {
     /// Deletes a message for all members. Its author and the admins can do that. A message that is still queued, or has failed, is never sent.
     pub async fn delete_message(&self, id: &str) -> Result<(), Error> {
         let id = message_id(id)?;
-        let (message, is_deleted, unsent) = self.read(|timeline| {
+        let (message, is_deleted, queued) = self.read(|timeline| {
             let reader = &timeline.reader;
             let message = reader
                 .item(&id)?
                 .filter(|item| item.change.is_none() && !reader.has_expired(item))
                 .ok_or_else(unknown_message)?;
-            let unsent =
-                reader.unsent.iter().filter(|unsent| unsent.header.target_id() == Some(message.header.id));
-            Ok((message.clone(), reader.current(&message)?.is_none(), Vec::from_iter(unsent.cloned())))
+            let queued = reader.unsent.iter().filter(|unsent| {
+                matches!(unsent.stage, Stage::Outbox { .. })
+                    && unsent.header.target_id() == Some(message.header.id)
+            });
+            Ok((message.clone(), reader.current(&message)?.is_none(), Vec::from_iter(queued.cloned())))
         })?;
         if message.is_placeholder() {
             return self.retry(&id.to_string()).await;
         }
-        let permission = self.check_may_delete(&message);
+        let (permission, failed) = (self.check_may_delete(&message), self.failures_of(&message)?);
+        if message.end().is_some() && permission.is_err() {
+            return self.end_failed_actions(&message, &failed);
+        }
         // An erased message is deleted once more, because its author may have repeated it for a member who joined later.
         if is_deleted
-            && !(permission.is_ok()
-                && message.end().is_some()
-                && unsent.is_empty()
+            && !(message.end().is_some()
+                && queued.is_empty()
                 && self.recipient().is_ok_and(|group| group.is_open()))
         {
             return Ok(());
         }
         permission?;
-        for queued in unsent.iter().filter(|unsent| matches!(unsent.stage, Stage::Outbox { .. })) {
-            self.take_back(queued)?;
-        }
-        let failed = self.failures_of(&message)?;
         match self.delivered_as(&message)? {
             Some(copy) if self.take_back(&message)? => self.delete_void(&message, copy)?,
             _ => self.retract(&message, Part::RENDER).await?,
         }
+        // Only now, so that a rejected call loses nothing.
+        queued.iter().try_for_each(|action| self.take_back(action).map(drop))?;
         self.end_failed_actions(&message, &failed)
     }
 

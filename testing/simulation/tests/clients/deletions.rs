@@ -268,5 +268,24 @@ fn a_failed_deletion_stays_while_its_author_is_removed_or_no_longer_an_admin() {
         assert_eq!(bob.retry(hers).await.unwrap_err().reason, ErrorReason::PermissionDenied);
         bob.delete_message(his).await.unwrap();
         assert_eq!(failures(), [true, false]);
+
+        ann.delete_message(hers).await.unwrap();
+        exchange(&members, &id).await;
+        bob.delete_message(hers).await.unwrap();
+        assert_eq!(failures(), [false; 2]);
+    });
+}
+
+#[test]
+fn a_rejected_deletion_leaves_a_queued_edit() {
+    at_three_sites(async |service| {
+        let (members, id) = story(service, &["ann", "bob"]).await;
+        let bob = &handles(&members, &id)[1];
+        let post = bob.post("draft").await.unwrap();
+        exchange(&members, &id).await;
+        bob.edit(&post, "final").await.unwrap();
+        assert!(futures::FutureExt::now_or_never(bob.leave()).is_none());
+        assert_eq!(bob.delete_message(&post).await.unwrap_err().reason, ErrorReason::Leaving);
+        assert_eq!(texts(bob), ["final"]);
     });
 }

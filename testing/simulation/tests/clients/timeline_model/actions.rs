@@ -219,7 +219,8 @@ impl History<'_> {
                 has.expect_deletion(&item.id, &earlier);
             }
             has.take_back(&reference.failures(&item.id));
-        } else if is_done && reference.placeholders.contains_key(&item.id) {
+        } else if is_done && screen.group.item(&item.id).unwrap().is_none_or(|now| now.failure.is_none()) {
+            // Deleting it again has repeated or ended its failed actions.
             self.devices[screen.at].has.take_back(&reference.failures(&item.id));
         }
     }

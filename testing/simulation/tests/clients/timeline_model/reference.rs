@@ -150,7 +150,7 @@ pub(super) struct Reference {
     /// What an imported archive had as deleted.
     deleted_elsewhere: BTreeSet<Id>,
     /// The items that stand for a failed deletion, each with the id of that.
-    pub(super) placeholders: BTreeMap<Id, Id>,
+    placeholders: BTreeMap<Id, Id>,
     now_ms: u64,
 }
 
