@@ -207,6 +207,9 @@ impl Files {
             Request::Find(find) => return self.answer_find(store, find).await,
             Request::Read(ReadPart { hash, offset, length }) => {
                 let record = store.state(&wire_hash(&hash)?).await?.stored()?;
+                if offset == 0 {
+                    store.check_before_serving(&record.hash).await?;
+                }
                 answer.data = store.read_part(&record, offset, PART_BYTES_MAX.min(length as usize)).await?;
             }
             _ if self.site.is_some() => {

@@ -125,8 +125,7 @@ impl Files {
         match *request.method() {
             Method::GET => {
                 let slot = self.throttle.admit(person, Direction::Down)?;
-                let (size, chunks) = self.download(&hash, &person).await?;
-                slot.charge(size)?;
+                let (size, chunks) = self.download(&hash, &person, &slot).await?;
                 let mut response = Response::new(send(chunks, size, revoked(caller), slot));
                 response.headers_mut().insert(header::CONTENT_LENGTH, size.into());
                 Ok(response)

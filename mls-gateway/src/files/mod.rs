@@ -9,6 +9,7 @@
 mod announced;
 mod backend;
 mod bucket;
+mod damage;
 mod exchange;
 mod folder;
 mod http;

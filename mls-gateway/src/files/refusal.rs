@@ -32,6 +32,10 @@ impl Refusal {
         Self::new(400, "HASH_MISMATCH", "the file does not match its name; name it by its SHA-256, in hex")
     }
 
+    pub(super) fn is_mismatch(&self) -> bool {
+        self.0.reason == "HASH_MISMATCH"
+    }
+
     pub(super) fn not_found() -> Self {
         let message = "no store has this file: a site may not have sent it yet, or it expired long ago; try again later, or ask its sender";
         Self::new(404, "NOT_FOUND", message)

@@ -2,6 +2,7 @@
 
 use super::{
     Files,
+    damage::Check,
     record::{Record, SHARED},
     refusal::Refusal,
     store::{State, Store},
@@ -17,6 +18,13 @@ pub(super) struct Renewal<'a> {
     pub(super) upload: Record,
     /// Where a site has to send it. Older gateways do not say.
     pub(super) region: Option<&'a str>,
+}
+
+impl Store {
+    /// A younger upload is not renewed.
+    pub(super) fn renewal_step_ms(&self) -> u64 {
+        ((self.lifetime / STEPS).as_millis() as u64).max(1)
+    }
 }
 
 impl Files {
@@ -47,7 +55,7 @@ impl Files {
         let Some(&old) = own.iter().filter(|own| !store.is_over(own)).max_by_key(|own| own.stored_ms) else {
             return Ok(None);
         };
-        let (age, step) = (store.age(old.stored_ms).as_millis(), (store.lifetime / STEPS).as_millis().max(1));
+        let (age, step) = (store.age(old.stored_ms).as_millis() as u64, store.renewal_step_ms());
         if age < step || store.unsent.lock().contains(&old.hash) {
             return Ok(Some(State::Stored(old)));
         }
@@ -55,14 +63,12 @@ impl Files {
             let Some(region) = renewal.region else { return Ok(Some(State::Unknown)) };
             let quota = store.reserve_quota(&old).await?;
             // It may become the only copy, and its owner still has the bytes now.
-            if store.is_damaged(&old).await? {
-                drop(adding);
-                store.delete_uploads(&old.hash, |copy| own.contains(copy)).await?;
+            if store.drop_if_damaged_under(&adding, &old.hash, Check::Content).await? {
                 return Ok(Some(State::Unknown));
             }
             site.queue_copy(&old, region, quota).await?;
         }
-        let new = Record { stored_ms: old.stored_ms + (age - age % step) as u64, ..old };
+        let new = Record { stored_ms: old.stored_ms + age - age % step, ..old };
         store.backend.mark(&new.owner_key()).await?;
         store.backend.mark(&new.key_in(SHARED)).await?;
         for older in own {

@@ -6,6 +6,7 @@ use futures::future::join_all;
 
 use super::{
     Files, Hash,
+    damage::Check,
     exchange::{Peer, silent},
     record::{Record, wire_hash},
     refusal::Refusal,
@@ -45,11 +46,16 @@ fn best(hash: &Hash, answers: impl Iterator<Item = (Peer, StoreResponse)>) -> Fo
 impl Files {
     pub(super) async fn own_state(&self, hash: &Hash, purpose: Purpose<'_>) -> Result<State, Refusal> {
         let Some(store) = &self.store else { return Ok(State::Unknown) };
-        store.drop_if_unreadable(hash).await?;
+        store.drop_if_damaged(hash, Check::Header).await?;
         let Purpose::Upload { before_ms, renewal } = purpose else {
             return Ok(store.state_for_reader(hash).await?);
         };
-        let state = store.state_before(hash, before_ms).await?;
+        // The time decides between different people's uploads. An owner renews their own, whatever a site's clock says.
+        let is_own = match renewal.filter(|_| before_ms.is_some()) {
+            Some(renewal) => store.has_from_owner(&renewal.upload).await?,
+            None => false,
+        };
+        let state = store.state_before(hash, before_ms.filter(|_| !is_own)).await?;
         let Some(renewal) = renewal else { return Ok(state) };
         self.renew(store, renewal, state).await
     }

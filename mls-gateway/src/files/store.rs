@@ -16,7 +16,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use group_log::account::digest;
 use parking_lot::Mutex;
 use service_kit::clock::SharedClock;
-use sha2::{Digest, Sha256};
 use tempfile::{TempDir, TempPath};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -228,18 +227,6 @@ impl Store {
     pub(super) async fn read_part(&self, record: &Record, offset: u64, length: usize) -> io::Result<Bytes> {
         let chunks = self.read(record, offset..offset.saturating_add(length as u64)).await?;
         Ok(chunks.try_collect::<Vec<_>>().await?.concat().into())
-    }
-
-    /// Reads the whole file.
-    pub(super) async fn is_damaged(&self, record: &Record) -> io::Result<bool> {
-        let chunks = self.read(record, 0..record.size).await?;
-        match chunks
-            .try_fold(Sha256::new(), |hasher, chunk| blocking(move || Ok(hasher.chain_update(chunk))))
-            .await
-        {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(true),
-            hasher => Ok(hasher?.finalize()[..] != record.hash),
-        }
     }
 
     /// Makes room for a file, within the quota of `person` if there is one.

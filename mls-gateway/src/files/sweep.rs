@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    io::{self, ErrorKind},
+    io,
     time::Duration,
 };
 
@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::{
     Hash,
+    damage::is_damage,
     record::{ANNOUNCED, DELETED, EXPECTED, EXPIRED, FILES, OWNERS, Record, SHARED, key, parse_hash},
     store::Store,
 };
@@ -24,10 +25,6 @@ const REMEMBERED_MIN: Duration = Duration::from_secs(24 * 3600);
 const LISTINGS_MAX: usize = 64;
 /// The oldest copies that an eviction considers. Even the smallest make room for the largest file.
 const EVICTED_MAX: usize = 4096;
-
-fn is_damage(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
-}
 
 impl Store {
     pub(super) async fn keep_sweeping(&self) {
@@ -130,22 +127,6 @@ impl Store {
         Ok(())
     }
 
-    /// Drops a site's copy whose header is damaged, so that it can be fetched or uploaded again. Its other names stay until they expire.
-    pub(super) async fn drop_if_unreadable(&self, hash: &Hash) -> io::Result<()> {
-        let is_unreadable = async || {
-            self.record(hash).await.is_err_and(|error| is_damage(&error))
-                && !self.unsent.lock().contains(hash)
-        };
-        if self.is_site && is_unreadable().await {
-            let _adding = self.adding[usize::from(hash[0])].lock().await;
-            // Another request may have replaced it meanwhile.
-            if is_unreadable().await {
-                self.backend.delete(&key(FILES, hash)).await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Deletes those uploads of a file that `is_meant` chooses.
     pub(super) async fn delete_uploads(
         &self,
@@ -170,6 +151,8 @@ impl Store {
         let _adding = self.adding[usize::from(record.hash[0])].lock().await;
         let first = match self.record(&record.hash).await {
             Err(error) if is_damage(&error) => Some(*record),
+            // In a bucket, `shared` names every upload.
+            Ok(Some(header)) if self.bucket_id.is_empty() && self.is_unnamed(&header).await? => Some(*record),
             stored => stored?,
         };
         let further = self.further_uploads(&record.hash).await?;

@@ -8,7 +8,7 @@ use group_log::account::Digest;
 
 use super::{
     Chunks, Files, Hash, PART_BYTES_MAX, exchange::Peer, record::Record, refusal::Refusal, renewal::Renewal,
-    search::Purpose, spool::Upload, store::State,
+    search::Purpose, spool::Upload, store::State, throttle::Slot,
 };
 
 impl Files {
@@ -69,16 +69,18 @@ impl Files {
         }
     }
 
-    /// Returns a file's size and content.
+    /// Returns a file's size and content, and charges the reader for it.
     pub(super) async fn download(
         self: &Arc<Self>,
         hash: &Hash,
         reader: &Digest,
+        slot: &Slot,
     ) -> Result<(u64, Chunks), Refusal> {
         let mut own = self.own_state(hash, Purpose::Read).await;
         if !matches!(own, Ok(State::Stored(_))) {
             match (self.search_nearby(hash, Purpose::Read).await, &self.site) {
                 (Ok(State::Stored((peer, record))), _) => {
+                    slot.charge(record.size)?;
                     return Ok((record.size, self.stream_from(peer, record)));
                 }
                 (Ok(State::Crossing), _) => return Err(Refusal::pending()),
@@ -98,6 +100,8 @@ impl Files {
             }
         }
         let (record, store) = (own?.stored()?, self.store.as_ref().ok_or_else(Refusal::not_found)?);
+        slot.charge(record.size)?;
+        store.check_before_serving(hash).await?;
         Ok((record.size, store.read(&record, 0..record.size).await?))
     }
 

@@ -1,6 +1,6 @@
 //! The files that somebody at this site has asked for, until the site has a copy.
 
-use std::{collections::HashMap, io, num::NonZeroUsize, time::Duration};
+use std::{collections::HashMap, io, mem::replace, num::NonZeroUsize, time::Duration};
 
 use bytes::Bytes;
 use group_log::account::Digest;
@@ -31,6 +31,8 @@ const PERSON_WANTED_MAX: usize = 256;
 const READER_WAIT: Duration = Duration::from_secs(2);
 /// For this long, readers get the cluster's last refusal without another request over the line.
 const REFUSAL_TTL: Duration = Duration::from_secs(10);
+/// The same for a file that has arrived damaged twice, because each attempt costs its whole size.
+const DAMAGED_TTL: Duration = Duration::from_secs(24 * 3600);
 /// A request is dropped after so many attempts without progress while the line was up. The reader can ask again.
 const FAILURES_MAX: u32 = 12;
 
@@ -40,6 +42,7 @@ struct Want {
     failures: u32,
     /// The site's other gateways leave the file to this one.
     is_claimed: bool,
+    was_damaged: bool,
     ended: CancellationToken,
 }
 
@@ -50,6 +53,7 @@ impl Want {
             not_before: Instant::now(),
             failures: 0,
             is_claimed: false,
+            was_damaged: false,
             ended: CancellationToken::new(),
         }
     }
@@ -61,6 +65,7 @@ fn want_key(hash: &Hash, reader: &Digest) -> String {
 
 pub(super) struct Wanted {
     files: Mutex<HashMap<Hash, Want>>,
+    /// With the time until which each is used.
     refusals: Mutex<LruCache<Hash, (Refusal, Instant)>>,
     added: Notify,
 }
@@ -89,7 +94,7 @@ impl Wanted {
         self.refusals
             .lock()
             .get(hash)
-            .filter(|(_, at)| at.elapsed() < REFUSAL_TTL)
+            .filter(|(_, until)| Instant::now() < *until)
             .map_or(Ok(()), |(refusal, _)| Err(refusal.clone()))
     }
 
@@ -170,7 +175,20 @@ impl Site {
                 if (refusal.is_unavailable() || is_pending) && failures < Some(FAILURES_MAX) {
                     continue;
                 }
-                self.wanted.refusals.lock().put(hash, (refusal, Instant::now()));
+                let (refusal, ttl) = if refusal.is_mismatch() {
+                    // The damage may have been at this end, so it is fetched once more.
+                    if self.wanted.update(&hash, |want| replace(&mut want.was_damaged, true)) == Some(false) {
+                        continue;
+                    }
+                    tracing::error!(
+                        file = hex::encode(hash),
+                        "an attachment is damaged in its region's store"
+                    );
+                    (Refusal::unavailable("the file is damaged in its region's store"), DAMAGED_TTL)
+                } else {
+                    (refusal, REFUSAL_TTL)
+                };
+                self.wanted.refusals.lock().put(hash, (refusal, Instant::now() + ttl));
             }
             self.wanted.files.lock().remove(&hash).inspect(|want| want.ended.cancel());
             // If this fails, the request is repeated after the next start.
@@ -181,7 +199,7 @@ impl Site {
     async fn fetch(&self, files: &Files, hash: &Hash, pace: &mut Pace) -> Result<(), Refusal> {
         pace.turn(self).await;
         // Claimed before the others are asked, so that of two gateways at least one sees the other's claim.
-        let was_claimed = self.wanted.update(hash, |want| std::mem::replace(&mut want.is_claimed, true));
+        let was_claimed = self.wanted.update(hash, |want| replace(&mut want.is_claimed, true));
         match files.search_nearby(hash, Purpose::Read).await? {
             State::Stored((_, record)) => {
                 return Ok(files.parts.discard(&self.store, &record).await?);
@@ -199,9 +217,9 @@ impl Site {
             self.wanted.update(hash, |want| want.is_claimed = false);
         }
         let (peer, mut record) = found?.stored()?;
-        // The region keeps files for longer than this site.
+        // The region keeps files for longer than this site. The copy is old enough for its owner's renewal to reach the region.
         if self.store.age(record.stored_ms) >= self.store.lifetime {
-            record.stored_ms = self.store.clock.now_ms();
+            record.stored_ms = self.store.clock.now_ms().saturating_sub(self.store.renewal_step_ms());
         }
         pace.measure(0, began.elapsed());
         match self.fetch_parts(files, &peer, &record, pace).await {

@@ -15,6 +15,7 @@ use crate::files::{
     Files, Hash,
     announced::ANNOUNCED_MAX,
     backend::Backend,
+    damage::Check,
     exchange::Peer,
     ledger::Reservation,
     record::{Record, parse_hash},
@@ -169,8 +170,9 @@ impl Site {
         Ok(())
     }
 
-    /// The upload that an entry stands for, unless it is gone. A renewal is later than the file's header says.
-    async fn upload_of(&self, file: &Queued) -> io::Result<Option<Record>> {
+    /// The upload that an entry stands for, unless it is gone or damaged. A renewal is later than the file's header says.
+    async fn upload_of(&self, file: &Queued, check: Check) -> io::Result<Option<Record>> {
+        self.store.drop_if_damaged(&file.hash, check).await?;
         let State::Stored(mut record) = self.store.state(&file.hash).await? else { return Ok(None) };
         if record.owner == file.owner {
             record.stored_ms = record.stored_ms.max(file.at_ms);
@@ -220,16 +222,6 @@ impl Site {
         Ok(())
     }
 
-    /// Its owner can then upload it again.
-    async fn drop_if_damaged(&self, file: &Queued) -> io::Result<()> {
-        match self.upload_of(file).await? {
-            Some(upload) if self.store.is_damaged(&upload).await? => {
-                self.store.delete_uploads(&file.hash, |_| true).await
-            }
-            _ => Ok(()),
-        }
-    }
-
     async fn dequeue(&self, file: &Queued) {
         // If this fails, the region answers after the next start that it has the file.
         _ = self.store.local.delete(&file.key()).await;
@@ -243,7 +235,7 @@ impl Site {
     async fn describe(&self, batch: &[Queued]) -> Announce {
         let mut files = Vec::new();
         for file in batch {
-            if let Ok(Some(record)) = self.upload_of(file).await {
+            if let Ok(Some(record)) = self.upload_of(file, Check::Header).await {
                 files.push(record.to_wire());
             }
         }
@@ -267,7 +259,7 @@ impl Site {
                 continue;
             };
             match self.send(files, &file, &mut pace, &mut obstacles).await {
-                Err(refusal) if refusal.0.reason == Refusal::mismatch().0.reason => {
+                Err(refusal) if refusal.is_mismatch() => {
                     // The damage may have been at the other end, so it is sent once more.
                     let mut is_again = false;
                     self.outgoing.update(&file, |progress| {
@@ -278,9 +270,8 @@ impl Site {
                     }
                     tracing::error!(
                         file = hex::encode(file.hash),
-                        "an attachment was damaged on a disk, and is not sent"
+                        "an attachment has arrived damaged twice, and is not sent again"
                     );
-                    _ = self.drop_if_damaged(&file).await;
                 }
                 Err(refusal) if !refusal.is_deleted() => {
                     tracing::warn!(region = file.region, %refusal, "an attachment stays in this site's backlog");
@@ -314,7 +305,8 @@ impl Site {
         });
         loop {
             pace.turn(self).await;
-            let Some(record) = self.upload_of(file).await.map_err(unreadable)? else {
+            let check = if is_first { Check::Content } else { Check::Header };
+            let Some(record) = self.upload_of(file, check).await.map_err(unreadable)? else {
                 return Ok(());
             };
             let (to, length) = (

@@ -1,5 +1,6 @@
 //! The gateways' attachment stores, and the posts that use them.
 
+mod damage;
 mod posts;
 mod renewal;
 mod site;

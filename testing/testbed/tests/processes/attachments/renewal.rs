@@ -165,6 +165,42 @@ async fn a_renewal_waits_for_no_backlog_and_a_damaged_copy_is_uploaded_again() {
     shows(site, "attachment_backlog_files", 1).await;
 }
 
+/// The region cannot tell this from a site whose clock is behind.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_renews_an_upload_that_is_later_than_its_own() {
+    let ship = ship_with_copies(&[], &[]).await;
+    let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "ann").unwrap();
+    let (ashore, file, probe) = (at(&ship.ashore()), File::random(5000), File::random(5000));
+    assert_eq!((at(&ship.aboard(0)).put(&file).await, ashore.put(&file).await), (Ok(201), Ok(201)));
+    ashore.put(&probe).await.unwrap();
+    until("both files to be old enough", async || {
+        ashore.renew(&probe, false).await.unwrap();
+        count(&ship.ashore(), "shared") == 1
+    })
+    .await;
+    ship.line.up(Quality::default()).unwrap();
+    until_sent(&ship.aboard(0)).await;
+    assert_eq!(count(&ship.ashore(), "shared"), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_with_a_shorter_retention_time_passes_on_the_renewal_of_a_fetched_copy() {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
+    for (gateway, seconds) in [(ship.ashore(), 100), (ship.aboard(0), 10)] {
+        gateway.service().add_args([format!("--attachment-retain-seconds={seconds}")]);
+    }
+    ship.cluster.launch().await.unwrap();
+    let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "ann").unwrap();
+    let (aboard, file) = (at(&ship.aboard(0)), File::random(5000));
+    at(&ship.ashore()).put(&file).await.unwrap();
+    until_got(&aboard, &file, Ok(())).await;
+    until("the first copy to expire", async || count(&ship.aboard(0), "files") == 0).await;
+    until_got(&aboard, &file, Ok(())).await;
+    assert_eq!(aboard.renew(&file, false).await, Ok(204));
+    until_sent(&ship.aboard(0)).await;
+    assert_eq!(count(&ship.ashore(), "shared"), 1);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_at_a_site_is_ignored_although_the_owner_has_since_brought_the_file_back() {
     let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
