@@ -201,6 +201,9 @@ enum Call {
         /// Id of the group to erase, in hexadecimal. Equivalent to `delete-group`.
         #[arg(long, group = "what", value_parser = parse_group)]
         group: Option<Bytes>,
+        /// Erase the person even if they have never registered a device. A token is enough to upload attachments.
+        #[arg(long, conflicts_with = "group")]
+        unregistered: bool,
         /// Confirm the erasure.
         #[arg(long)]
         yes: bool,
@@ -328,8 +331,8 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
         Call::Evict { gateway, yes } => gateways::evict(&network, client, gateway, yes).await?,
         Call::Devices { person } => super::people::list(&mut client, &person).await?,
         Call::Revoke { device } => super::people::revoke(&mut client, &device).await?,
-        Call::Erase { person, group: None, yes } => {
-            super::people::erase(&mut client, &person.unwrap_or_default(), yes).await?
+        Call::Erase { person, group: None, unregistered, yes } => {
+            super::people::erase(&mut client, &person.unwrap_or_default(), unregistered, yes).await?
         }
         Call::DeleteGroup { group, yes } | Call::Erase { group: Some(group), yes, .. } => {
             groups::delete(&network, &mut client, group, yes).await?

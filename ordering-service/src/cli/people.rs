@@ -61,14 +61,22 @@ pub(super) async fn revoke(client: &mut Admin, device: &str) -> anyhow::Result<(
     Ok(())
 }
 
-pub(super) async fn erase(client: &mut Admin, person: &str, yes: bool) -> anyhow::Result<()> {
+pub(super) async fn erase(
+    client: &mut Admin,
+    person: &str,
+    unregistered: bool,
+    yes: bool,
+) -> anyhow::Result<()> {
     anyhow::ensure!(
         person_of(person.as_bytes()) == person.as_bytes(),
         "that is a device id: use `revoke` for a device, or specify the person's id"
     );
     let ListDevicesResponse { devices, has_account } = devices(client, person.as_bytes()).await?;
     // An account outlives its last device, with its block list and its records.
-    anyhow::ensure!(has_account || !devices.is_empty(), "this person has no known devices: {CHECK_THE_ID}");
+    anyhow::ensure!(
+        unregistered || has_account || !devices.is_empty(),
+        "this person has no known devices: {CHECK_THE_ID}, or add --unregistered if they have only uploaded attachments"
+    );
     let count = devices.len();
     print(devices);
     anyhow::ensure!(

@@ -160,6 +160,20 @@ async fn neither_of_two_simultaneous_uploads_to_a_bucket_replaces_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_operator_can_erase_the_uploads_of_a_person_without_a_device() {
+    let cluster = prepare(&[]);
+    cluster.launch().await.unwrap();
+    let (zed, node) = (Caller::new(&cluster, &cluster.gateways()[0], "zed").unwrap(), &cluster.nodes()[0]);
+    let file = File::random(1000);
+    zed.put(&file).await.unwrap();
+    let refusal = cluster.operate(node, &["erase", "--person", "zed", "--yes"]).await.unwrap_err();
+    assert!(refusal.to_string().contains("--unregistered"), "{refusal}");
+    cluster.operate(node, &["erase", "--person", "zed", "--unregistered", "--yes"]).await.unwrap();
+    let bob = Caller::new(&cluster, &cluster.gateways()[0], "bob").unwrap();
+    until_got(&bob, &file, refused("410 DELETED")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn files_leave_the_end_of_a_disk_to_messages() {
     let cluster = prepare(&[]);
     let Some(disk) = Tmpfs::mount(cluster.gateways()[0].data_dir()) else { return };
