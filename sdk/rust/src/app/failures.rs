@@ -27,7 +27,10 @@ impl Group {
         }
         // After the check, because it accepts an invitation.
         let group = self.recipient()?;
-        for (message, content) in self.read(|timeline| group.rewrite_failed(&timeline.reader))? {
+        let mut rewritten = self.read(|timeline| group.rewrite_failed(&timeline.reader))?;
+        // Deletions first, so that the rest is not discarded if the group rejects them.
+        rewritten.sort_by_key(|(message, _)| is_deleted && !message.deletes_item());
+        for (message, content) in rewritten {
             if failed.iter().any(|failed| failed.header.id == message.header.id) {
                 group.queue_again(&message, content, is_deleted)?;
             }
@@ -46,7 +49,7 @@ impl Group {
             }
             _ if is_deleted => return self.take_back_with_actions(failed),
             None => LocalId::Queued(self.queue(failed.body.clone(), failed.is_quiet)?).encode(&self.id),
-            Some(content) => self.write(content, failed.is_quiet)?,
+            Some(content) => self.write_again(failed, content)?,
         };
         self.take_back(failed)?;
         // A post replaces its void copies, unless it gets another id. Then its deletion would miss them too.
@@ -176,7 +179,7 @@ impl Group {
             matches!(action.stage, Stage::Failed { .. })
                 && action.header.target_id() == Some(copy.preferred())
         });
-        actions.iter().try_for_each(|action| self.take_back(action).map(drop))
+        self.take_back_all(&actions)
     }
 
     /// Deletes the void copies of a message that was taken back.

@@ -9,9 +9,11 @@ use super::{
     encrypt_attachment,
 };
 use crate::{
+    MessageId,
+    content::Content,
     limits::{MAX_PREVIEW_BYTES, MAX_QUEUED_FILE_BYTES},
     model::timeline::{
-        Message,
+        Kind, Message,
         pictures::{Layout, PREVIEW_TYPES},
     },
     runtime::block,
@@ -92,6 +94,18 @@ impl Group {
         };
         Ok(self.app.client().with_files(store, || group.write(content, false))?.to_string())
     }
+
+    /// Queues a failed message again. If a site had accepted it, its files have left the outbox, and may have expired since.
+    pub(super) fn write_again(&self, failed: &Message, content: Content) -> Result<MessageId, Error> {
+        let files = failed.shown().files;
+        if failed.header.kind != Kind::Post || files.is_empty() {
+            return self.write(content, failed.is_quiet);
+        }
+        let hashes = files.iter().map(|file| (hex::encode(&file.hash), &file.url));
+        let mut hashes = hashes.filter(|(hash, url)| **url == gateway_url(hash));
+        let store = |db: &_, _| Ok(hashes.try_for_each(|(hash, _)| uploads::expect(db, &hash))?);
+        self.app.client().with_files(store, || self.write(content, failed.is_quiet))
+    }
 }
 
 impl App {
@@ -110,8 +124,12 @@ impl App {
 }
 
 /// The address is relative, because each member has a gateway of their own.
+fn gateway_url(hash: &str) -> String {
+    format!("/attachments/{hash}")
+}
+
 pub(super) fn at_gateway(attachment: Attachment) -> Attachment {
-    Attachment { url: format!("/attachments/{}", attachment.hash), ..attachment }
+    Attachment { url: gateway_url(&attachment.hash), ..attachment }
 }
 
 fn layout(Picture { width, height, preview, preview_type }: &Picture) -> Result<Layout<'_>, Error> {

@@ -80,21 +80,24 @@ impl Group {
             )));
         }
         let (message, own) = self.own_reactions(id, emoji)?;
+        let outdated = self.failed_reactions(&message, &own, emoji)?;
         if own.is_empty() {
             self.act_on(&message, Part::text(Part::REACTION, emoji), |content, id| {
                 content.in_reply_to = Some(id)
             })
             .await?;
         }
-        Ok(())
+        self.take_back_all(&outdated)
     }
 
     /// Takes a reaction of this person back.
     pub async fn unreact(&self, id: &str, emoji: &str) -> Result<(), Error> {
-        for reaction in self.own_reactions(id, emoji)?.1 {
-            self.retract(&reaction, Part::REACTION).await?;
+        let (message, own) = self.own_reactions(id, emoji)?;
+        let outdated = self.failed_reactions(&message, &own, emoji)?;
+        for reaction in &own {
+            self.retract(reaction, Part::REACTION).await?;
         }
-        Ok(())
+        self.take_back_all(&outdated)
     }
 
     /// Replaces the text of one of this person's messages. Its attachments stay. Of edits on several devices, the later one wins.
@@ -111,6 +114,8 @@ impl Group {
             edits.iter().filter_map(|edit| edit.header.version).max(),
             self.app.client().timelines().service_now_ms(),
         );
+        let mut outdated = self.failures_of(&message)?;
+        outdated.retain(|failed| failed.header.kind == Kind::Edit);
         self.act_on(&message, part, |edit, id| {
             edit.replaces = Some(id);
             set_version(edit, version);
@@ -121,7 +126,8 @@ impl Group {
                     (current.topic, current.expires, current.in_reply_to);
             }
         })
-        .await
+        .await?;
+        self.take_back_all(&outdated)
     }
 
     /// Deletes a message for all members. Its author and the admins can do that. A message that is still queued, or has failed, is never sent.
@@ -160,7 +166,7 @@ impl Group {
             _ => self.retract(&message, Part::RENDER).await?,
         }
         // Only now, so that a rejected call loses nothing.
-        queued.iter().try_for_each(|action| self.take_back(action).map(drop))?;
+        self.take_back_all(&queued)?;
         self.end_failed_actions(&message, &failed)
     }
 
@@ -220,6 +226,10 @@ impl Group {
         }
     }
 
+    pub(super) fn take_back_all(&self, actions: &[Message]) -> Result<(), Error> {
+        actions.iter().try_for_each(|action| self.take_back(action).map(drop))
+    }
+
     async fn retract(&self, message: &Message, disposition: u8) -> Result<(), Error> {
         if self.take_back(message)? {
             return Ok(());
@@ -265,6 +275,19 @@ impl Group {
                 .collect();
             Ok((message, own))
         })
+    }
+
+    /// The failed attempts to add this reaction or to take it back. `own` are those that count now.
+    fn failed_reactions(&self, item: &Message, own: &[Message], emoji: &str) -> Result<Vec<Message>, Error> {
+        let is_meant = |failed: &Message| {
+            failed.header.kind == Kind::Reaction
+                && reaction_key(&failed.shown().text()) == reaction_key(emoji)
+        };
+        let (added, mut others): (Vec<_>, Vec<_>) = self.failures_of(item)?.into_iter().partition(is_meant);
+        others.retain(|failed| {
+            added.iter().chain(own).any(|reaction| failed.header.target_id() == Some(reaction.header.id))
+        });
+        Ok([added, others].concat())
     }
 
     /// Queues a reaction, an edit or a deletion. `refer` puts the id of `message` into it.

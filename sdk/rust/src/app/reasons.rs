@@ -71,7 +71,7 @@ pub enum ErrorReason {
     /// Correct what the message names.
     Malformed,
     /// The client or the group has exceeded a quota.
-    /// Retry after the retry delay. If there is none, delete groups first.
+    /// Retry after the retry delay. If there is none, the message names the quota: delete groups, or wait until older files expire.
     Quota,
     /// A server has reached one of its limits.
     /// Retry after the retry delay.

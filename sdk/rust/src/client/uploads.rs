@@ -37,6 +37,8 @@ const CONFIRMED_MS: u64 = 10 * 60 * 1000;
 const UNCONFIRMED_MS: u64 = 24 * 3600 * 1000;
 const RENEWALS_AT_ONCE: usize = 16;
 const NOT_RENEWED: &str = "its file has expired in a store that cannot renew it; download the file, discard this post, and post it again (DELETED)";
+const NOT_KEPT: &str =
+    "neither its gateway nor this device has its file any more; discard this post, and post the file again";
 
 #[derive(Default)]
 pub(super) struct UploadsState {
@@ -55,6 +57,8 @@ struct Current {
     failures: Option<(Instant, u32)>,
     /// When the gateway has last confirmed each of the current post's files.
     confirmed: BTreeMap<String, i64>,
+    /// That post's number in the outbox. A retry has a new one.
+    item: u64,
 }
 
 impl Current {
@@ -107,7 +111,7 @@ impl Client {
         item: u64,
     ) -> Result<Option<(u64, u64)>, StoreError> {
         let (files, groups) = (uploads::of_item(db, group, item)?, lock(&self.inner.uploads.groups));
-        let each = files.iter().map(|file| {
+        let each = files.iter().filter(|file| file.size > 0).map(|file| {
             let sent = groups
                 .get(group)
                 .filter(|current| current.hash == file.hash)
@@ -142,11 +146,10 @@ impl Client {
     /// The files that keep an item from being sent: first those that have to be uploaded, then those that have to be confirmed.
     pub(super) fn missing_files(&self, group: &AnyGroupId, item: u64) -> Result<Vec<Upload>, StoreError> {
         let mut files = self.with_store(|store| uploads::of_item(store.db(), group, item))?;
-        if let Some(Current { confirmed, .. }) = lock(&self.inner.uploads.groups).get_mut(group) {
-            confirmed.retain(|hash, at| {
-                at.abs_diff(now_ms()) < CONFIRMED_MS && files.iter().any(|file| file.hash == *hash)
-            });
-            files.retain(|file| !confirmed.contains_key(&file.hash));
+        if let Some(current) = lock(&self.inner.uploads.groups).get_mut(group) {
+            let is_same = std::mem::replace(&mut current.item, item) == item;
+            current.confirmed.retain(|_, at| is_same && at.abs_diff(now_ms()) < CONFIRMED_MS);
+            files.retain(|file| !current.confirmed.contains_key(&file.hash));
         }
         files.sort_by_key(|file| file.done_ms.is_some());
         Ok(files)
@@ -165,7 +168,11 @@ impl Client {
     ) -> Result<(), Error> {
         let _turn = self.current_upload(group, |current| Arc::clone(&current.turn)).lock_owned().await;
         let files = self.missing_files(group, item)?;
-        let Some(Upload { hash, done_ms, .. }) = files.first() else { return Ok(()) };
+        let Some(Upload { hash, size, done_ms }) = files.first() else { return Ok(()) };
+        if *size == 0 && done_ms.is_none() {
+            self.current_upload(group, |current| current.confirmed.clear());
+            return fail(hash, &Unsent::NotUploaded(NOT_KEPT.into()));
+        }
         self.current_upload(group, |current| {
             current.failures.take_if(|_| current.hash != *hash);
             (current.hash, current.sent) = (hash.clone(), 0);

@@ -11,6 +11,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 
 pub(crate) struct Upload {
     pub(crate) hash: String,
+    /// 0 if only the gateway has the bytes.
     pub(crate) size: u32,
     /// When it was uploaded.
     pub(crate) done_ms: Option<i64>,
@@ -21,6 +22,15 @@ pub(crate) fn add(db: &Connection, hash: &str, ciphertext: &[u8]) -> Result<(), 
     for (number, chunk) in (0_u32..).zip(ciphertext.chunks(CHUNK_BYTES)) {
         db.execute("INSERT INTO upload_chunks VALUES (?1, ?2, ?3)", params![hash, number, chunk])?;
     }
+    Ok(())
+}
+
+/// Makes a post wait until the gateway has confirmed a file, also if this device no longer has that.
+pub(crate) fn expect(db: &Connection, hash: &str) -> Result<(), StoreError> {
+    db.execute(
+        "INSERT INTO uploads (hash, size, done_ms) VALUES (?1, 0, ?2) ON CONFLICT DO UPDATE SET done_ms = ?2 WHERE size = 0",
+        params![hash, now_ms().max(1)],
+    )?;
     Ok(())
 }
 

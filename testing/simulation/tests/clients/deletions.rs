@@ -289,3 +289,55 @@ fn a_rejected_deletion_leaves_a_queued_edit() {
         assert_eq!(texts(bob), ["final"]);
     });
 }
+
+#[test]
+fn a_rejected_retry_leaves_a_post_whose_deletion_has_failed_too() {
+    at_three_sites(async |service| {
+        let (members, id) = story(service, &["ann", "bob", "author"]).await;
+        let [ann, _, own] = &handles(&members, &id)[..] else { panic!() };
+        service.split(&[0, 0, 1], Some(0)).await;
+        let post = own.post(SECRET).await.unwrap();
+        finish(&members[2], &id).await;
+        own.delete_message(&post).await.unwrap();
+        ann.remove(&["author"]).await.unwrap();
+        members[2].move_to(0);
+        members[2].sync(&id).await.unwrap();
+        let before = items(own);
+        assert!(before.last().unwrap().failure.is_some());
+        assert_eq!(own.retry(&post).await.unwrap_err().reason, ErrorReason::NotAMember);
+        assert_eq!(items(own), before);
+    });
+}
+
+#[test]
+fn a_newer_edit_or_reaction_ends_the_failed_one() {
+    at_three_sites(async |service| {
+        let (members, id) = story(service, &["ann", "bob"]).await;
+        let [ann, bob] = &handles(&members, &id)[..] else { panic!() };
+        let mut posts = Vec::new();
+        for text in ["edited", "added", "taken back"] {
+            posts.push(bob.post(text).await.unwrap());
+        }
+        let [edited, added, taken_back] = &posts[..] else { panic!() };
+        bob.react(taken_back, "+").await.unwrap();
+        exchange(&members, &id).await;
+        bob.edit(edited, SECRET).await.unwrap();
+        bob.react(added, "+").await.unwrap();
+        bob.unreact(taken_back, "+").await.unwrap();
+        ann.remove(&["bob"]).await.unwrap();
+        members[1].sync(&id).await.unwrap();
+        ann.invite(&["bob"]).await.unwrap();
+        heal(service, &id, &members).await;
+
+        let failures =
+            || [edited, added, taken_back].map(|post| bob.item(post).unwrap().unwrap().failure.is_some());
+        for post in &posts {
+            bob.react(post, "another").await.unwrap();
+        }
+        assert_eq!(failures(), [true; 3]);
+        bob.edit(edited, "newer").await.unwrap();
+        bob.unreact(added, "+").await.unwrap();
+        bob.react(taken_back, "+").await.unwrap();
+        assert_eq!(failures(), [false; 3]);
+    });
+}

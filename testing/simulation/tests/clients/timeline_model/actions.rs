@@ -17,7 +17,7 @@ use super::{
     holdings::{UNNAMED, Where},
     ledger::pair,
     now_ms,
-    reference::{Item, Kind, Message, Stage, without_selectors},
+    reference::{Id, Item, Kind, Message, Reference, Stage, without_selectors},
 };
 
 const EMOJIS: [&str; 3] = ["👍", "❤", "❤\u{fe0f}"];
@@ -134,6 +134,18 @@ impl History<'_> {
         self.devices[screen.at].reference(&self.ledger, &screen.conversation).find(id).unwrap().clone()
     }
 
+    fn failures(
+        &self,
+        screen: &Screen,
+        item: &Item,
+        is_meant: impl Fn(&Reference, &Message) -> bool,
+    ) -> Vec<Id> {
+        let reference = self.devices[screen.at].reference(&self.ledger, &screen.conversation);
+        let mut failed = reference.failures(&item.id);
+        failed.retain(|id| reference.find(id).is_some_and(|failed| is_meant(&reference, failed)));
+        failed
+    }
+
     /// Nobody can edit or react to a message that is deleted or was not sent.
     fn excuses(&self, screen: &Screen, item: &Item) -> Vec<ErrorReason> {
         let is_gone = item.is_deleted || self.message(screen, &item.id).stage == Stage::Failed;
@@ -180,12 +192,19 @@ impl History<'_> {
         };
         let (had_it, excuses) = (has_it(item), self.excuses(screen, item));
         println!("reacts with {emoji:?} to {}, taking it back: {had_it}", item.id);
+        let outdated = self.failures(screen, item, |reference, failed| {
+            let deleted = failed.target().filter(|_| matches!(failed.kind, Kind::Deletion { .. }));
+            let reaction = deleted.and_then(|id| reference.find(id)).unwrap_or(failed);
+            matches!(reaction.kind, Kind::Reaction { .. })
+                && without_selectors(&reaction.text) == without_selectors(emoji)
+        });
         let outcome = if had_it {
             screen.group.unreact(&item.id, emoji).await
         } else {
             screen.group.react(&item.id, emoji).await
         };
         if self.done(screen, &outcome, had_it, &excuses) {
+            self.devices[screen.at].has.take_back(&outdated);
             assert_ne!(has_it(&self.item(screen, &item.id).unwrap()), had_it);
         }
     }
@@ -193,8 +212,10 @@ impl History<'_> {
     async fn edit(&mut self, screen: &Screen, item: &Item) {
         let (text, excuses) = (self.text(), self.excuses(screen, item));
         println!("edits {} to {text:?}", item.id);
+        let outdated = self.failures(screen, item, |_, failed| matches!(failed.kind, Kind::Edit { .. }));
         let outcome = screen.group.edit(&item.id, &text).await;
         if self.done(screen, &outcome, false, &excuses) {
+            self.devices[screen.at].has.take_back(&outdated);
             assert_eq!(self.item(screen, &item.id).unwrap().text, text);
             let reference = self.devices[screen.at].reference(&self.ledger, &screen.conversation);
             let version = reference.current(reference.find(&item.id).unwrap()).unwrap().version().unwrap();

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use links::{Cut, Quality};
-use mls_client::app::NewFile;
+use mls_client::app::{ErrorReason, GroupStatus, NewFile};
 use testbed::ship::{Line, SATELLITE, Ship, ShipOptions};
 
 use super::*;
@@ -70,6 +70,41 @@ async fn only_its_owner_renews_a_file_or_brings_it_back_and_neither_doubles_the_
     let left =
         || ["files", "owners", "shared", "expired"].map(|folder| count(&cluster.gateways()[0], folder));
     until("nothing to name Ann", async || left() == [0; 4]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_post_that_a_site_had_accepted_is_retried_only_while_its_file_exists() {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
+    ship.cluster.launch().await.unwrap();
+    let (ashore, site) = (&ship.ashore(), &ship.aboard(0));
+    let ann = ship.cluster.clients().app("ann", ashore.address()).await.unwrap();
+    let bob = ship.cluster.clients().app("bob", site.address()).await.unwrap();
+    let (hers, his) = with_bob(&ann, &bob, GroupKind::Demls).await;
+    let item = |post| his.item(post).unwrap().unwrap();
+    his.send("aboard").await.unwrap();
+    until("an empty backlog", async || ship.backlog().await.unwrap() == 0).await;
+    ship.line.cut(Cut::Reset).unwrap();
+    hers.remove(&["bob"]).await.unwrap();
+    let file = || vec![NewFile::new("file", "", "")];
+    let posts @ [kept, gone] =
+        &[his.post_files("", file()).await.unwrap(), his.post_files("", file()).await.unwrap()];
+    his.flush().await.unwrap();
+    ship.line.up(Quality::default()).unwrap();
+    until("both to fail", async || posts.iter().all(|post| item(post).failure.is_some())).await;
+    until_sent(site).await;
+    for gateway in [ashore, site] {
+        fs::remove_file(gateway.data_dir().join("attachments/files").join(&item(gone).attachments[0].hash))
+            .unwrap();
+    }
+    hers.invite(&["bob"]).await.unwrap();
+    until("Bob's return", async || his.state().unwrap().status == GroupStatus::Member).await;
+
+    for post in [gone, kept] {
+        his.retry(post).await.unwrap();
+    }
+    until("the second post", async || hers.item(kept).unwrap().is_some()).await;
+    assert_eq!(item(gone).failure.unwrap().reason, ErrorReason::AttachmentUnavailable);
+    assert!(hers.item(gone).unwrap().is_none());
 }
 
 /// A ship whose line was cut after these files of Ann had crossed from its first gateway.
