@@ -98,7 +98,7 @@ impl Group {
     /// Queues a failed message again. If a site had accepted it, its files have left the outbox, and may have expired since.
     pub(super) fn write_again(&self, failed: &Message, content: Content) -> Result<MessageId, Error> {
         let files = failed.shown().files;
-        if failed.header.kind != Kind::Post || files.is_empty() {
+        if failed.header.kind != Kind::Post || files.is_empty() || self.delivered_as(failed)?.is_none() {
             return self.write(content, failed.is_quiet);
         }
         let hashes = files.iter().map(|file| (hex::encode(&file.hash), &file.url));

@@ -38,7 +38,7 @@ const UNCONFIRMED_MS: u64 = 24 * 3600 * 1000;
 const RENEWALS_AT_ONCE: usize = 16;
 const NOT_RENEWED: &str = "its file has expired in a store that cannot renew it; download the file, discard this post, and post it again (DELETED)";
 const NOT_KEPT: &str =
-    "neither its gateway nor this device has its file any more; discard this post, and post the file again";
+    "neither its gateway nor this device has its file; download it and retry, or else post the file again";
 
 #[derive(Default)]
 pub(super) struct UploadsState {
@@ -170,7 +170,8 @@ impl Client {
         let files = self.missing_files(group, item)?;
         let Some(Upload { hash, size, done_ms }) = files.first() else { return Ok(()) };
         if *size == 0 && done_ms.is_none() {
-            self.current_upload(group, |current| current.confirmed.clear());
+            // So that a retry asks the gateway again.
+            self.write_timeline(|db| uploads::set_done(db, hash, true))?;
             return fail(hash, &Unsent::NotUploaded(NOT_KEPT.into()));
         }
         self.current_upload(group, |current| {

@@ -28,7 +28,7 @@ pub(crate) fn add(db: &Connection, hash: &str, ciphertext: &[u8]) -> Result<(), 
 /// Makes a post wait until the gateway has confirmed a file, also if this device no longer has that.
 pub(crate) fn expect(db: &Connection, hash: &str) -> Result<(), StoreError> {
     db.execute(
-        "INSERT INTO uploads (hash, size, done_ms) VALUES (?1, 0, ?2) ON CONFLICT DO UPDATE SET done_ms = ?2 WHERE size = 0",
+        "INSERT OR IGNORE INTO uploads (hash, size, done_ms) VALUES (?1, 0, ?2)",
         params![hash, now_ms().max(1)],
     )?;
     Ok(())
