@@ -1,4 +1,4 @@
-//! Files that were damaged on a site's disk. The site checks a file before it serves, sends or renews it, and drops a damaged one, which
+//! Files that were damaged on a site's disk. The site checks a file before it serves or sends it, and drops a damaged one, which
 //! can then be fetched or uploaded again.
 
 use std::io::{self, ErrorKind};

@@ -7,8 +7,8 @@ use futures::{StreamExt, stream};
 use group_log::account::Digest;
 
 use super::{
-    Chunks, Files, Hash, PART_BYTES_MAX, exchange::Peer, record::Record, refusal::Refusal, renewal::Renewal,
-    search::Purpose, spool::Upload, store::State, throttle::Slot,
+    Chunks, Files, Hash, PART_BYTES_MAX, damage::Check, exchange::Peer, record::Record, refusal::Refusal,
+    renewal::Renewal, search::Purpose, spool::Upload, store::State, throttle::Slot,
 };
 
 impl Files {
@@ -20,6 +20,12 @@ impl Files {
         body: &mut Upload,
         is_renewal: bool,
     ) -> Result<bool, Refusal> {
+        // Its bytes can replace a damaged file. With the same size, the caller has been charged for the check.
+        if let Some(store) = self.store.as_ref().filter(|store| store.is_site)
+            && matches!(store.record(&record.hash).await, Ok(Some(stored)) if stored.size == record.size)
+        {
+            store.drop_if_damaged(&record.hash, Check::Content).await?;
+        }
         let renewal = is_renewal.then_some(Renewal { upload: record, region: Some(&region) });
         let known = self.known(&record.hash, Purpose::Upload { before_ms: None, renewal }).await?;
         if is_renewal && record.size == 0 {

@@ -216,13 +216,9 @@ impl Site {
             // Another gateway may have a better way to the cluster.
             self.wanted.update(hash, |want| want.is_claimed = false);
         }
-        let (peer, mut record) = found?.stored()?;
-        // The region keeps files for longer than this site. The copy is old enough for its owner's renewal to reach the region.
-        if self.store.age(record.stored_ms) >= self.store.lifetime {
-            record.stored_ms = self.store.clock.now_ms().saturating_sub(self.store.renewal_step_ms());
-        }
+        let (peer, record) = found?.stored()?;
         pace.measure(0, began.elapsed());
-        match self.fetch_parts(files, &peer, &record, pace).await {
+        match self.fetch_parts(files, &peer, record, pace).await {
             // The file may have another upload, which the next search finds.
             Err(refusal) if refusal.is_deleted() => {
                 files.parts.discard(&self.store, &record).await?;
@@ -236,18 +232,22 @@ impl Site {
         &self,
         files: &Files,
         peer: &Peer,
-        record: &Record,
+        mut record: Record,
         pace: &mut Pace,
     ) -> Result<(), Refusal> {
         let (mut offset, mut data) = (0, Bytes::new());
         loop {
-            offset = files.parts.write(&self.store, record, Source::Cluster, offset, data).await?;
+            // The region keeps files for longer than this site. The copy is old enough for its owner's renewal to reach the region.
+            if self.store.age(record.stored_ms) >= self.store.lifetime {
+                record.stored_ms = self.store.clock.now_ms().saturating_sub(self.store.renewal_step_ms());
+            }
+            offset = files.parts.write(&self.store, &record, Source::Cluster, offset, data).await?;
             if offset >= record.size {
                 return Ok(());
             }
             pace.turn(self).await;
             let began = Instant::now();
-            data = files.read_from(peer, record, offset, pace.part_bytes).await?;
+            data = files.read_from(peer, &record, offset, pace.part_bytes).await?;
             pace.measure(data.len(), began.elapsed());
             self.wanted.update(&record.hash, |want| want.failures = 0);
         }

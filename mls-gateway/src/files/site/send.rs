@@ -151,6 +151,8 @@ impl Site {
         if matches!(added, Ok(false)) && self.outgoing.has_other_entry(&file) {
             return Ok(self.store.local.delete(&file.key()).await?);
         }
+        // Again, because an earlier entry of the same file may have ended meanwhile.
+        self.store.unsent.lock().insert(file.hash);
         self.outgoing.push(file);
         added.map(drop)
     }
@@ -173,11 +175,13 @@ impl Site {
     /// The upload that an entry stands for, unless it is gone or damaged. A renewal is later than the file's header says.
     async fn upload_of(&self, file: &Queued, check: Check) -> io::Result<Option<Record>> {
         self.store.drop_if_damaged(&file.hash, check).await?;
-        let State::Stored(mut record) = self.store.state(&file.hash).await? else { return Ok(None) };
-        if record.owner == file.owner {
-            record.stored_ms = record.stored_ms.max(file.at_ms);
-        }
-        Ok(Some(record))
+        Ok(match self.store.state(&file.hash).await? {
+            // Another person's copy may have taken its place, and sending that would renew it.
+            State::Stored(record) if record.owner == file.owner => {
+                Some(Record { stored_ms: record.stored_ms.max(file.at_ms), ..record })
+            }
+            _ => None,
+        })
     }
 
     /// The hashes go ahead of the messages, so that a reader elsewhere learns why a file is missing.
@@ -226,7 +230,9 @@ impl Site {
         // If this fails, the region answers after the next start that it has the file.
         _ = self.store.local.delete(&file.key()).await;
         if self.outgoing.files.lock().remove(file).is_some() {
-            self.store.unsent.lock().remove(&file.hash);
+            if !self.outgoing.has_other_entry(file) {
+                self.store.unsent.lock().remove(&file.hash);
+            }
             self.store.ledger.note_freed(file.owner);
         }
     }

@@ -81,6 +81,20 @@ async fn a_damaged_file_leaves_the_backlog_and_can_be_uploaded_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_upload_replaces_a_damaged_file_that_is_still_unsent() {
+    let ship = ship().await;
+    let (site, file) = (&ship.aboard(0), File::random(5000));
+    let aboard = ann(&ship, site);
+    ship.line.cut(Cut::Reset).unwrap();
+    aboard.put(&file).await.unwrap();
+    damage(site, &file, IN_CONTENT);
+    assert_eq!((aboard.put(&file).await, aboard.put(&file).await), (Ok(201), Ok(204)));
+    ship.line.up(Quality::default()).unwrap();
+    until_got(&ann(&ship, &ship.ashore()), &file, Ok(())).await;
+    until_sent(site).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_is_damaged_in_its_region_stops_crossing() {
     let (ship, file) = (ship().await, File::random(500_000));
     ann(&ship, &ship.ashore()).put(&file).await.unwrap();

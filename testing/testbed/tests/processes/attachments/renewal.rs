@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use links::{Cut, Quality};
-use mls_client::app::{ErrorReason, GroupStatus, NewFile};
+use mls_client::app::{ErrorReason, GroupStatus, NewFile, Post};
 use testbed::ship::{Line, SATELLITE, Ship, ShipOptions};
 
 use super::*;
@@ -80,7 +80,7 @@ async fn a_post_that_a_site_had_accepted_is_retried_only_while_its_file_exists()
     let ann = ship.cluster.clients().app("ann", ashore.address()).await.unwrap();
     let bob = ship.cluster.clients().app("bob", site.address()).await.unwrap();
     let (hers, his) = with_bob(&ann, &bob, GroupKind::Demls).await;
-    let item = |post| his.item(post).unwrap().unwrap();
+    let item = |post: &str| his.item(post).unwrap().unwrap();
     his.send("aboard").await.unwrap();
     until("an empty backlog", async || ship.backlog().await.unwrap() == 0).await;
     ship.line.cut(Cut::Reset).unwrap();
@@ -105,6 +105,26 @@ async fn a_post_that_a_site_had_accepted_is_retried_only_while_its_file_exists()
     until("the second post", async || hers.item(kept).unwrap().is_some()).await;
     assert_eq!(item(gone).failure.unwrap().reason, ErrorReason::AttachmentUnavailable);
     assert!(hers.item(gone).unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_post_that_never_left_is_retried_with_a_forwarded_file_of_which_the_site_has_no_copy() {
+    let ship = Ship::start(ShipOptions { nodes: 1, ..ShipOptions::default() }).await.unwrap();
+    let ann = ship.cluster.clients().app("ann", ship.ashore().address()).await.unwrap();
+    let bob = ship.cluster.clients().app("bob", ship.aboard(0).address()).await.unwrap();
+    let (hers, his) = with_bob(&ann, &bob, GroupKind::Mls).await;
+    let original = hers.post_files("", vec![NewFile::new("file", "", "")]).await.unwrap();
+    hers.flush().await.unwrap();
+    bob.stop().await;
+    let attachments = hers.item(&original).unwrap().unwrap().attachments;
+    let post = his.post(Post { attachments, ..Post::default() }).await.unwrap();
+    hers.remove(&["bob"]).await.unwrap();
+    bob.start().await.unwrap();
+    until("its failure", async || his.item(&post).unwrap().unwrap().failure.is_some()).await;
+    hers.invite(&["bob"]).await.unwrap();
+    until("Bob's return", async || his.state().unwrap().status == GroupStatus::Member).await;
+    his.retry(&post).await.unwrap();
+    until("the post", async || hers.item(&post).unwrap().is_some()).await;
 }
 
 /// A ship whose line was cut after these files of Ann had crossed from its first gateway.
@@ -234,6 +254,34 @@ async fn a_site_with_a_shorter_retention_time_passes_on_the_renewal_of_a_fetched
     assert_eq!(aboard.renew(&file, false).await, Ok(204));
     until_sent(&ship.aboard(0)).await;
     assert_eq!(count(&ship.ashore(), "shared"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_ends_although_it_takes_longer_than_the_site_keeps_files() {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
+    ship.aboard(0).service().add_args(["--attachment-retain-seconds=4".to_owned()]);
+    ship.cluster.launch().await.unwrap();
+    let at = |gateway: &Gateway| Caller::new(&ship.cluster, gateway, "ann").unwrap();
+    let file = File::random(300_000);
+    at(&ship.ashore()).put(&file).await.unwrap();
+    ship.line.up(Quality { bandwidth: 50_000.try_into().ok(), ..Quality::default() }).unwrap();
+    until_got(&at(&ship.aboard(0)), &file, Ok(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_queue_entry_of_a_dropped_upload_renews_nobody_elses() {
+    let files @ [file] = &[File::random(5000)];
+    let ship = ship_with_copies(&[], files).await;
+    let (site, eve) = (&ship.aboard(0), hex::encode(group_log::account::digest(b"eve")));
+    // As it remains when Eve's upload was dropped, and the site has since fetched Ann's.
+    let entry = format!("attachments/outgoing/{}.{}.{eve}.5000.main", u64::MAX, file.hash);
+    fs::write(site.data_dir().join(entry), "").unwrap();
+    restart(site).await;
+    let bob = Caller::new(&ship.cluster, &ship.ashore(), "bob").unwrap();
+    until_got(&bob, file, refused("410 DELETED")).await;
+    ship.line.up(Quality::default()).unwrap();
+    until_sent(site).await;
+    assert_eq!(bob.get(file).await, refused("410 DELETED"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
