@@ -87,6 +87,8 @@ test("an extended snapshot keeps its first item, and loads only the items that c
   for (let n = 0; n < 45; n++) ids.push(await group.post(String(n), { replyTo: n === 30 ? ids[0] : undefined }))
   await group.flush()
   await theirs.sync()
+  // Indexing these for search counts as a change of them all, and must not happen later in the background.
+  while (!(await bob.search("new")).isComplete);
   const timeline = theirs.watchTimeline({ limit: 20 })
   t.after(timeline.subscribe(() => {}))
   await shows(timeline, ({ items }) => items.length === 20)
