@@ -25,7 +25,8 @@ const DIRECTORY: u32 = 0;
 async fn submit_all(cluster: &Cluster, shard: u32, commands: Vec<Bytes>) -> Vec<Outcome> {
     let mut stream = Submitter::open(cluster.ordering(cluster.leader(shard).await).await).await.unwrap();
     let mut outcomes = Vec::new();
-    for part in commands.chunks(500) {
+    // Few enough that a slow machine decides the last of them before its deadline.
+    for part in commands.chunks(50) {
         let submission = |(command, id): (&Bytes, u64)| Submission {
             id,
             shard,
