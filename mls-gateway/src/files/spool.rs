@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use http_body_util::BodyExt;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 use tempfile::{NamedTempFile, TempPath};
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -60,7 +60,8 @@ impl Upload {
         hash: &Hash,
         mut sink: W,
     ) -> Result<W, Refusal> {
-        let (mut piece, mut hasher) = (Vec::new(), Sha256::new());
+        // On a CPU without SHA instructions, `ring` is about twice as fast as `sha2`.
+        let (mut piece, mut hasher) = (Vec::new(), Context::new(&SHA256));
         while self.read(&mut piece, CHUNK_BYTES).await? {
             (piece, hasher, sink) = blocking(move || {
                 hasher.update(&piece);
@@ -68,7 +69,7 @@ impl Upload {
             })
             .await?;
         }
-        if hasher.finalize()[..] == *hash { Ok(sink) } else { Err(Refusal::mismatch()) }
+        if hasher.finish().as_ref() == hash { Ok(sink) } else { Err(Refusal::mismatch()) }
     }
 
     /// Writes the verified file into `folder`, behind room for its header.
