@@ -62,7 +62,8 @@ fn parse(message: &[u8]) -> Option<(Flags, Option<EntryId>)> {
     }
 }
 
-fn authenticated_data(message: &[u8]) -> Option<&[u8]> {
+/// Reads the `authenticated_data` of a public or private MLSMessage.
+pub fn authenticated_data(message: &[u8]) -> Option<&[u8]> {
     let ([0, 1, 0, wire_format], rest) = message.split_first_chunk()? else { return None };
     let after_epoch = vector(rest)?.1.get(8..)?;
     let skipped = match (wire_format, after_epoch.first()?) {

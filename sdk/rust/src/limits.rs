@@ -317,6 +317,10 @@ pub(crate) const MAX_FAILED_MESSAGES: u32 = 2 * MAX_OUTBOX_MESSAGES as u32;
 pub(crate) const MAX_CHANGES: u32 = 10_000;
 /// Removed devices that are remembered for one DeMLS group, to judge the messages that they send on branches.
 pub(crate) const MAX_DEPARTURES: u32 = 4096;
+/// Undecided messages that one removal lists. The list takes 160 KiB then, or five seconds at 256 kbit/s.
+pub(crate) const MAX_BACKLOG_MESSAGES: usize = 8192;
+/// Devices with such a list, in one removal and in one group.
+pub(crate) const MAX_BACKLOGS: usize = 256;
 /// Messages that one call returns for notifications: the newest.
 pub const MAX_NOTIFICATIONS: usize = 100;
 /// Longest search query, in bytes.

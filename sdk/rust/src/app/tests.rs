@@ -159,6 +159,19 @@ async fn a_state_of_version_15_opens_with_its_queued_file() {
 }
 
 #[tokio::test]
+async fn a_state_of_version_16_opens_with_the_backlog_of_a_member_who_is_leaving() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("../store/samples/version-16.state")).unwrap();
+    let app = offline(Store::open(&path).unwrap(), "ann");
+    let group = app.groups().unwrap().remove(0);
+    assert_eq!(group.timeline(&Page::default()).unwrap().items[0].text, "hello");
+    let AnyGroupId::Logged(id) = &group.id else { panic!("a DeMLS group") };
+    let listed = app.client().with_store(|store| crate::store::backlogs::members(store.db(), id));
+    assert_eq!(listed.unwrap(), [(b"bob".into(), false)].into());
+}
+
+#[tokio::test]
 async fn deleting_a_post_that_waits_to_be_encrypted_again_cancels_its_upload_and_keeps_its_item() {
     use crate::store::outbox;
 

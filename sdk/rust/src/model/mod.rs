@@ -1,6 +1,7 @@
 //! Plain data and pure rules, which all other layers use.
 
 mod any_group;
+pub(crate) mod backlog;
 mod call_error;
 mod connection_state;
 pub mod content;

@@ -120,6 +120,9 @@ pub(crate) struct Removal {
     /// It only repeats the removal of a lost branch.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_owed: bool,
+    /// The member has proposed it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_leave: bool,
 }
 
 /// A member that must be removed.
@@ -209,7 +212,12 @@ impl ForkRecord {
     pub(crate) fn note_removal(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>, is_undone: bool) {
         let (by, member) = (MemberId(by.to_vec()), MemberId(member));
         let was_owed = self.owed.iter().any(|owed| owed.member == member);
-        self.removals.push(Removal { commit: commit.0, by, member, is_undone, was_owed });
+        self.removals.push(Removal { commit: commit.0, by, member, is_undone, was_owed, is_leave: false });
+    }
+
+    pub(crate) fn note_leave(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>) {
+        self.note_removal(commit, by, member, false);
+        self.removals.last_mut().into_iter().for_each(|removal| removal.is_leave = true);
     }
 
     pub(crate) fn note_addition(&mut self, member: &[u8]) {

@@ -4,7 +4,7 @@ use group_log::{EntryId, GroupId, flags::Flags};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
-    OutboxItem, OutboxKind, Rank, Store, bounds, history,
+    OutboxItem, OutboxKind, Rank, Store, backlogs, bounds, history,
     outbox::Special,
     rows,
     timeline::{self, NewRow},
@@ -248,16 +248,17 @@ pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[NewMessage]) -
     Ok(())
 }
 
-/// This device's messages at a position that still count: their numbers, and the outbox items that would send them again.
+/// This device's messages at a position that still count, unless a removal has listed them: their numbers, and the outbox items that would send them again.
 pub(crate) fn own_at(
     db: &Connection,
     group: &GroupId,
     rank: Rank,
 ) -> Result<(Vec<i64>, Vec<OutboxItem>), StoreError> {
-    let mut query = db.prepare_cached(
-        "SELECT seq, item, body, kind != 0, is_quiet FROM messages INDEXED BY messages_by_position
-         WHERE group_id = ?1 AND position = ?2 AND item IS NOT NULL AND erased = 0 AND NOT is_void",
-    )?;
+    let mut query = db.prepare_cached(&format!(
+        "SELECT seq, item, body, kind != 0, is_quiet FROM messages AS m INDEXED BY messages_by_position
+         WHERE group_id = ?1 AND position = ?2 AND item IS NOT NULL AND erased = 0 AND NOT is_void AND NOT {}",
+        backlogs::is_listed()
+    ))?;
     let own = query.query_map(params![group.as_bytes(), rank.0], |row| {
         let mut item = OutboxItem::new(row.get::<_, Uint>(1)?.0, OutboxKind::Message, row.get(2)?);
         item.special = Special::of(row.get(3)?, row.get(4)?);
@@ -268,7 +269,7 @@ pub(crate) fn own_at(
 
 /// This device's membership has ended, so the log never decides about the provisional messages here. Those of others stay where they are,
 /// behind entry `log_seq`. Own ones would come behind the removal, and are returned as failed. Those of a device that the log has removed
-/// since their epoch are void.
+/// since their epoch are void. Messages that a removal has listed count in both cases.
 pub(crate) fn end_provisional(
     db: &Connection,
     group: &GroupId,
@@ -277,15 +278,17 @@ pub(crate) fn end_provisional(
 ) -> Result<Vec<OutboxItem>, StoreError> {
     let (numbers, items) = own_at(db, group, Rank::UNDECIDED)?;
     numbers.into_iter().try_for_each(|seq| timeline::decided(db, &group.into(), seq, true))?;
-    let mut query = db.prepare_cached(
+    let mut query = db.prepare_cached(&format!(
         "SELECT seq FROM messages AS m INDEXED BY messages_by_position WHERE group_id = ?1 AND position = ?2 AND NOT is_void
-         AND EXISTS (SELECT 1 FROM departures WHERE group_id = ?1 AND member = m.sender AND epoch > m.epoch)",
-    )?;
+         AND EXISTS (SELECT 1 FROM departures WHERE group_id = ?1 AND member = m.sender AND epoch > m.epoch) AND NOT {}",
+        backlogs::is_listed()
+    ))?;
     let void = query.query_map(params![group.as_bytes(), Rank::UNDECIDED.0], |row| row.get(0))?;
     for seq in void.collect::<Result<Vec<i64>, _>>()? {
         timeline::decided(db, &group.into(), seq, true)?;
     }
     history::settle_unseen(db, group, log_seq, rank, false)?;
+    backlogs::forget_up_to(db, group, u64::MAX)?;
     Ok(items)
 }
 

@@ -10,6 +10,7 @@
 
 pub(crate) mod account;
 pub(crate) mod admins;
+pub(crate) mod backlogs;
 pub(crate) mod bounds;
 pub(crate) mod branch_entries;
 pub(crate) mod changes;

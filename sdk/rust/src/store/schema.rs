@@ -8,7 +8,7 @@ use crate::model::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 15] = [
+const VERSIONS: [&str; 16] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -395,6 +395,18 @@ const VERSIONS: [&str; 15] = [
     CREATE TRIGGER delete_unlinked_upload AFTER DELETE ON upload_items BEGIN
         DELETE FROM uploads WHERE hash = old.hash AND NOT EXISTS (SELECT 1 FROM upload_items WHERE hash = old.hash);
     END;
+    ",
+    "
+    -- See store::backlogs. `seq`: the entry that has recorded the list. `is_owed`: a lost commit has removed the member, and the log has not.
+    CREATE TABLE backlogs (
+        group_id BLOB NOT NULL,
+        member BLOB NOT NULL,
+        seq INTEGER NOT NULL,
+        is_admin INTEGER NOT NULL,
+        is_owed INTEGER NOT NULL,
+        ids BLOB NOT NULL,
+        PRIMARY KEY (group_id, member)
+    );
     ",
 ];
 

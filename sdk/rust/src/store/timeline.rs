@@ -421,7 +421,9 @@ pub(crate) fn forget_stay(db: &Connection, group: &AnyGroupId) -> Result<bool, S
 /// Deletes a group's timeline.
 pub(crate) fn forget(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
     let mut deleted = 0;
-    for table in ["messages", "usage", "outbox", "changes", "departures", "admins", "conversations"] {
+    for table in
+        ["messages", "usage", "outbox", "changes", "departures", "backlogs", "admins", "conversations"]
+    {
         deleted += db.execute(&format!("DELETE FROM {table} WHERE group_id = ?1"), [group.key()])?;
     }
     if deleted > 0 { count_erasure(db) } else { Ok(()) }

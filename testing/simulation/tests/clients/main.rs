@@ -2,6 +2,7 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
+mod backlogs;
 mod branches;
 mod catching_up;
 mod conversation;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use openmls::{
-    prelude::{LeafNodeIndex, MlsGroup, Proposal, RatchetTreeIn, Sender},
+    prelude::{LeafNodeIndex, MlsGroup, Proposal, QueuedProposal, RatchetTreeIn, Sender},
     treesync::LeafNodeSource,
 };
 
@@ -93,13 +93,16 @@ pub(super) fn proposed_for_removal(mls: &MlsGroup) -> BTreeSet<LeafNodeIndex> {
 
 /// The leaves that have asked to be removed.
 fn leaving(mls: &MlsGroup) -> BTreeSet<LeafNodeIndex> {
-    mls.pending_proposals()
-        .filter_map(|queued| match (queued.sender(), queued.proposal()) {
-            (Sender::Member(leaf), Proposal::Remove(remove)) if remove.removed() == *leaf => Some(*leaf),
-            (Sender::Member(leaf), Proposal::SelfRemove) => Some(*leaf),
-            _ => None,
-        })
-        .collect()
+    mls.pending_proposals().filter_map(leaver).collect()
+}
+
+/// The leaf that asks to be removed by this proposal.
+pub(crate) fn leaver(queued: &QueuedProposal) -> Option<LeafNodeIndex> {
+    match (queued.sender(), queued.proposal()) {
+        (Sender::Member(leaf), Proposal::Remove(remove)) if remove.removed() == *leaf => Some(*leaf),
+        (Sender::Member(leaf), Proposal::SelfRemove) => Some(*leaf),
+        _ => None,
+    }
 }
 
 /// The clients that have asked to be removed.

@@ -26,8 +26,8 @@ pub(crate) use self::{
     join::{External, Invitation, Published},
     key_package::{Requirements, check_addable, read_key_package},
     leaves::{
-        DueLeaf, Seat, due_leaves, identities, is_deserted, is_large, keeps_a_leaf, leaving_clients, members,
-        seats,
+        DueLeaf, Seat, due_leaves, identities, is_deserted, is_large, keeps_a_leaf, leaver, leaving_clients,
+        members, seats,
     },
     membership::membership_state,
     plan::{Draft, Plan, Refs, Waiting, is_removal, is_taken},

@@ -148,6 +148,10 @@ impl Plan {
         next.map(|next| roles::extensions_with(mls, &next)).transpose()
     }
 
+    pub(crate) fn bans(&self, member: &[u8]) -> bool {
+        self.wanted.as_ref().is_some_and(|roles| roles.role(member) == Role::Banned)
+    }
+
     /// Says so if the commit removes members whom anybody may remove.
     pub(crate) fn authenticated_data(&self, mls: &MlsGroup) -> Vec<u8> {
         let may_go = |leaf: &LeafNodeIndex| {

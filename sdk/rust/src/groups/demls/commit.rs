@@ -1,6 +1,8 @@
 //! Own commits. A commit and the state after it are stored before it is sent, and kept until the log says `Stable`, whatever a branch
 //! says about it.
 
+use std::collections::BTreeSet;
+
 use group_log::{ClientId, EntryId, StateId, hash};
 use openmls::prelude::QueuedProposal;
 
@@ -12,7 +14,9 @@ use crate::{
     demls::{DemlsGroup, states::StateChange},
     error::Error,
     groups::common::{
-        Draft, Plan, Refs, Waiting, encode, identity::Identity, is_removal, is_taken, keeps_a_leaf,
+        Draft, Plan, Refs, Waiting, encode,
+        identity::{Identity, client_id_of},
+        is_removal, is_taken, keeps_a_leaf, leaver,
         wire::commit_content,
     },
     model::{MemberKey, Roster},
@@ -32,10 +36,15 @@ pub(crate) fn build_commit(
         return Ok(None);
     };
     let epoch = opened.mls().epoch().as_u64();
+    let data = match plan.authenticated_data(opened.mls()) {
+        // Older clients would not find the flags beside a list.
+        flags if !flags.is_empty() => flags,
+        _ => work.backlog_to_remove(&plan)?.authenticated_data(),
+    };
     let make = |group: &mut DemlsGroup, left_out: &Refs| {
         let takes = |queued: &QueuedProposal| is_taken(queued, left_out);
         let extensions = plan.judge(group.mls(), left_out)?;
-        group.set_authenticated_data(plan.authenticated_data(group.mls()))?;
+        group.set_authenticated_data(data.clone())?;
         let made = group
             .try_commit_those(work.crypto, me.signer(), takes, |builder| plan.propose(builder, extensions));
         made.map_err(Error::from)
@@ -59,7 +68,15 @@ pub(crate) fn build_commit(
     pending.group_info = encode(&group_info)?;
     pending.recipients = recipients;
     let removes = !plan.removed.is_empty() || opened.mls().pending_proposals().any(is_removal);
-    let leaves = plan.removed.keys().copied().collect();
+    let mut leaves: BTreeSet<_> = plan.removed.keys().copied().collect();
+    let taken = opened.mls().pending_proposals().filter(|queued| is_taken(queued, &left_out));
+    let leavers: Vec<_> = taken.filter_map(leaver).filter(|leaf| leaves.insert(*leaf)).collect();
+    for member in leavers.into_iter().filter_map(|leaf| opened.mls().member_at(leaf)) {
+        let member = client_id_of(&member.credential);
+        if !keeps_a_leaf(opened.mls(), member, &leaves) {
+            work.fork.note_leave(state.into(), me.client_id().as_bytes(), member.into());
+        }
+    }
     for member in plan.removed.into_values().filter(|member| !keeps_a_leaf(opened.mls(), member, &leaves)) {
         let is_undone = pending.recipients.iter().any(|to| to.client_id == member);
         work.fork.note_removal(state.into(), me.client_id().as_bytes(), member, is_undone);

@@ -23,7 +23,7 @@ use crate::{
     groups::common::{leaving_clients, work::authenticator},
     model::{LeftReason, Place, Roster, SharedName, timeline::changes_of_people},
     store::{
-        PendingKind, Position, Resolution, Status, Verdict,
+        PendingKind, Position, Resolution, Status, Verdict, backlogs,
         branch_entries::{self, KnownEntry},
         changes,
     },
@@ -61,7 +61,9 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
             work.tell_closed(entry.author.as_ref(), me);
         }
         Item::Mark(Mark::Side { ids, .. }) => {
+            let lists = work.lists_on_side(entry, ids)?;
             put_aside(work, entry, ids, recorded, me)?;
+            work.note_backlogs_on_side(ids, &lists, entry.seq)?;
             work.owe(&followed.owed_leaves)?;
             let unowed = work.unowed_removals(ids)?;
             work.note_late_removals(ids, |removal| unowed.contains(removal))?;
@@ -145,6 +147,7 @@ fn committed(
         work.events.push(EventKind::Stuck { seq: entry.seq, reason });
         return Ok(false);
     }
+    work.note_backlog_of_commit(state, message, entry.seq, me)?;
     let known = work.node(&made.id)?.unwrap_or_else(|| made.node(me));
     let processed = known.processed || taken != Taken::NotEntitled;
     let verdict = Some(Verdict { seq: entry.seq, dead: false });
@@ -280,6 +283,9 @@ fn decide(
     branch_entries::forget_body(work.db, &work.group, &made.id)?;
     if made.author == Some(me) {
         work.fork.note_recorded(made.parent, verdict.seq);
+    }
+    if matches!(made.content, Content::Proposal { .. }) {
+        work.note_backlog_of_proposal(made, message, verdict.seq)?;
     }
     conclude(work, made, recorded, processed, name, me)
 }
@@ -432,6 +438,8 @@ impl BranchWork<'_> {
     /// Deletes states (own pending ones among them) that do not descend from the state after entry `position`, and those that the
     /// log had put aside by then; and forgets what the log had decided by then.
     pub(super) fn settle_up_to(&mut self, position: u64) -> Result<(), Error> {
+        // Every gateway has reported what it had accepted by then.
+        backlogs::forget_up_to(self.db, &self.group, position)?;
         let Some(head) = self.head_at(position) else {
             // This client has begun after that position, and keeps nothing from before.
             self.fork.stable = self.fork.stable.max(position);

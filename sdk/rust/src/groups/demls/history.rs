@@ -11,7 +11,7 @@ use crate::{
         timeline::{Unsent, direct},
     },
     store::{
-        NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage,
+        NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage, backlogs,
         branch_entries::KnownEntry,
         changes, deletions, history,
         late::{self, LateMessage},
@@ -167,6 +167,9 @@ impl BranchWork<'_> {
                 let (_, own) = messages::own_at(self.db, &self.group, rank)?;
                 self.note_failed(own, &Unsent::NoRecipient);
             }
+            if self.listed(made)? == Some(true) {
+                backlogs::note_admin(self.db, &self.group, number)?;
+            }
             let is_void = lacks_recipient || self.is_void(made)?;
             timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), is_void)?;
         }
@@ -190,24 +193,24 @@ impl BranchWork<'_> {
             .filter(|_| !matches!(made.place, Place::Branch { .. }) && made.parent != self.record.state_id())
     }
 
-    /// Whether the log has placed a message of a direct conversation behind the other person's departure.
+    /// Whether the log has placed a message of a direct conversation behind the other person's departure, which has not listed it.
     fn lacks_recipient(&self, made: &Made<'_>) -> Result<bool, Error> {
         let is_direct = direct::random_part(self.group.as_bytes()).is_some();
         let Some(author) = self.late_author(made).filter(|_| is_direct) else { return Ok(false) };
         let is_other = |member: &[u8]| person_of(member) != person_of(author.as_bytes());
         Ok(changes::departed(self.db, &self.group)?.iter().any(|member| is_other(member))
+            && self.listed(made)?.is_none()
             && self
                 .roster(Some(self.record.state_id()))?
                 .is_some_and(|head| !head.ids().into_iter().any(is_other)))
     }
 
-    /// Whether the log has placed a message behind its sender's removal. Somebody who was added on the message's branch is no member of
-    /// the log's state either, but was not removed.
+    /// Whether the log has placed a message behind its sender's removal, which has not listed it. Somebody who was added on the message's
+    /// branch is no member of the log's state either, but was not removed.
     fn is_void(&self, made: &Made<'_>) -> Result<bool, Error> {
         let aside = made.author.filter(|_| matches!(made.place, Place::Side { .. }));
-        aside
-            .or(self.late_author(made))
-            .map_or(Ok(false), |author| self.was_removed_since(author.as_bytes(), &made.parent))
+        let Some(author) = aside.or(self.late_author(made)) else { return Ok(false) };
+        Ok(self.was_removed_since(author.as_bytes(), &made.parent)? && self.listed(made)?.is_none())
     }
 
     /// Whether the log has removed a member after `state`, or after the state at which its branch begins.

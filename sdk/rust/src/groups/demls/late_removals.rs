@@ -84,7 +84,7 @@ impl BranchWork<'_> {
     }
 
     /// As with owed removals, one counts only while its author is a member and could make it.
-    fn is_due(&self, state: &MlsGroup, by: &MemberId, member: &MemberId) -> bool {
+    pub(super) fn is_due(&self, state: &MlsGroup, by: &MemberId, member: &MemberId) -> bool {
         let (roster, intent) =
             (Roster::of(state), Intent { remove: vec![member.clone()], ..Intent::default() });
         let members = roster.ids();

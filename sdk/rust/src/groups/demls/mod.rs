@@ -3,6 +3,7 @@
 //!
 //! No network: an operation works on a [`BranchWork`] inside one transaction of the state file, which holds all of it or nothing.
 
+mod backlog;
 mod branch;
 mod commit;
 mod create;

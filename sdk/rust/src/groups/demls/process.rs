@@ -178,9 +178,14 @@ impl BranchWork<'_> {
         let removed: BTreeSet<_> =
             staged.commit().remove_proposals().map(|removal| removal.remove_proposal().removed()).collect();
         // A client that loses only a former leaf is not removed.
-        for member in removed.iter().filter_map(|leaf| at(*leaf)) {
-            if !keeps_a_leaf(parent.mls(), &member, &removed) {
-                self.fork.note_removal(made.id, &by, member, false);
+        for removal in staged.commit().remove_proposals() {
+            let leaf = removal.remove_proposal().removed();
+            match at(leaf).filter(|member| !keeps_a_leaf(parent.mls(), member, &removed)) {
+                Some(member) if *removal.sender() == Sender::Member(leaf) => {
+                    self.fork.note_leave(made.id, &by, member)
+                }
+                Some(member) => self.fork.note_removal(made.id, &by, member, false),
+                None => {}
             }
         }
         for add in staged.commit().add_proposals() {

@@ -19,8 +19,12 @@ pub(crate) fn encrypt(work: &mut BranchWork<'_>, id: u64, me: &Identity) -> Resu
     let current = work.active()?;
     let mut opened = work.open(&current)?;
     let epoch = opened.mls().epoch().as_u64();
-    let Some(item) = work.base.outbox.iter_mut().find(|item| item.id == id) else { return Ok(()) };
-    opened.set_authenticated_data(item.authenticated_data())?;
+    let Some(index) = work.outbox.iter().position(|item| item.id == id) else { return Ok(()) };
+    opened.set_authenticated_data(match work.outbox[index].kind {
+        OutboxKind::Message => work.outbox[index].authenticated_data(),
+        OutboxKind::Leave => work.backlog_to_leave(me.client_id())?.authenticated_data(),
+    })?;
+    let item = &mut work.base.outbox[index];
     let message = match item.kind {
         OutboxKind::Message => opened.send(work.crypto, me.signer(), &item.body)?,
         OutboxKind::Leave => opened.propose_leave(work.crypto, me.signer())?,

@@ -1,12 +1,13 @@
 //! A process holds one simulation. So each test starts its own program again, once for each seed, and runs there.
 
-use std::{env, panic, process::Command, thread};
+use std::{env, panic, process::Command, thread, time::Duration};
 
+use mls_gateway::demls::RetentionConfig;
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
-use simulation::machine;
+use simulation::{machine, world::Sites};
 use tokio::runtime::Builder;
 
-use super::Service;
+use super::{SITES, Service};
 
 /// Set in the process that runs one seed.
 const RUN: &str = "SIMULATED_SEED";
@@ -24,7 +25,14 @@ pub(crate) fn simulate(test: impl AsyncFnOnce(&Service)) {
 
 /// The same with so many data shards.
 pub(crate) fn simulate_shards(data_shards: u32, test: impl AsyncFnOnce(&Service)) {
-    simulate_cluster(1, data_shards, 1, 1, test);
+    simulate_cluster(1, data_shards, Sites::default(), 1, 1, test);
+}
+
+/// The same behind three gateways, of which the last has a lease: it queues all messages, and reports handshakes ahead of them.
+pub(crate) fn simulate_with_a_site(test: impl AsyncFnOnce(&Service)) {
+    let (away, keeping) = (Duration::from_secs(30 * 24 * 3600), RetentionConfig::for_site());
+    let sites = Sites { gateways: vec![vec![SITES as u64]], away, keeping, ..Sites::default() };
+    simulate_cluster(SITES as u64, 1, sites, 1, 1, test);
 }
 
 /// The first seed of a randomized test.
@@ -39,18 +47,19 @@ pub(crate) fn simulate_seeds(
     seeds: u64,
     test: impl AsyncFnOnce(&Service),
 ) -> String {
-    simulate_cluster(gateways, 1, first, seeds, test)
+    simulate_cluster(gateways, 1, Sites::default(), first, seeds, test)
 }
 
 fn simulate_cluster(
     gateways: u64,
     data_shards: u32,
+    sites: Sites,
     first: u64,
     seeds: u64,
     test: impl AsyncFnOnce(&Service),
 ) -> String {
     if let Some(seed) = number(RUN) {
-        run_here(seed, gateways, data_shards, test);
+        run_here(seed, gateways, data_shards, sites, test);
     }
     machine::fix_addresses();
     let name = thread::current().name().expect("a test's thread has its name").to_owned();
@@ -72,7 +81,7 @@ fn simulate_cluster(
     printed
 }
 
-fn run_here(seed: u64, gateways: u64, data_shards: u32, test: impl AsyncFnOnce(&Service)) -> ! {
+fn run_here(seed: u64, gateways: u64, data_shards: u32, sites: Sites, test: impl AsyncFnOnce(&Service)) -> ! {
     // One thread runs at a time, and waking the next one on another processor is slow. Where this is refused, runs only take longer.
     let mut processor = CpuSet::new();
     processor.set(sched_getcpu());
@@ -88,7 +97,7 @@ fn run_here(seed: u64, gateways: u64, data_shards: u32, test: impl AsyncFnOnce(&
     thread::spawn(service_kit::metrics::recorder).join().unwrap().unwrap();
     machine::begin(seed);
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        Box::pin(test(&Service::start(seed, gateways, data_shards).await)).await;
+        Box::pin(test(&Service::start(seed, gateways, data_shards, sites).await)).await;
         machine::exit(PASSED)
     })
 }

@@ -53,7 +53,7 @@ impl std::ops::Deref for Member {
 }
 
 impl Service {
-    pub(super) async fn start(seed: u64, gateways: u64, data_shards: u32) -> Service {
+    pub(super) async fn start(seed: u64, gateways: u64, data_shards: u32, sites: Sites) -> Service {
         let common = Common {
             seed,
             timing: Profile::Region,
@@ -63,7 +63,7 @@ impl Service {
             syncs: Syncs::Sound,
             shortens_logs: true,
             has_older_nodes: false,
-            sites: Sites::default(),
+            sites,
         };
         let wire = Wire::begin(testbed::seed::rng(seed, 2), LOCAL).unwrap();
         let world = World::new(wire, "servers".into(), common, Arc::new(|_| {}));

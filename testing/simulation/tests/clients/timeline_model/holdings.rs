@@ -179,17 +179,20 @@ impl Holdings {
             EventKind::Left { .. } | EventKind::Closed => {
                 let end = ledger.end_of_stay(group, reading.last, &self.device);
                 self.read_up_to(ledger, group, end);
+                let is_listed = |held: &Held| {
+                    ledger.listed_at(group, end, &ledger.entries[&held.entry.unwrap()]).is_some()
+                };
                 // The log can place own messages only behind the removal now.
-                let own = self
-                    .held
-                    .iter()
-                    .filter(|held| held.said.group == *group && matches!(held.place, Where::Branch));
+                let own = self.held.iter().filter(|held| {
+                    held.said.group == *group && matches!(held.place, Where::Branch) && !is_listed(held)
+                });
                 self.unsent.extend(own.filter_map(Held::as_failed));
                 let is_provisional =
                     |held: &&mut Held| held.said.group == *group && matches!(held.place, Where::Branch);
                 for held in self.held.iter_mut().filter(is_provisional) {
                     let entry = &ledger.entries[&held.entry.unwrap()];
-                    let counts = held.number.is_none() && !ledger.has_removed_author(group, end, entry);
+                    let counts = is_listed(held)
+                        || (held.number.is_none() && !ledger.has_removed_author(group, end, entry));
                     held.verdict = Some((counts, ledger.is_admin(group, end - 1, &entry.author)));
                 }
                 self.strand(group, end);
@@ -387,8 +390,10 @@ impl Holdings {
                 // A device learns the position of its own message before it has read the log up to there.
                 if position.0 <= read || held.is_imported {
                     message.time_ms = Some(time_ms);
-                    message.by_admin = ledger.is_admin(group, position.0, sender);
                     let entry = &ledger.entries[&held.entry.unwrap()];
+                    let listed = ledger.listed_at(group, position.0, entry);
+                    message.by_admin = ledger.is_admin(group, position.0, sender)
+                        || listed.is_some_and(|seq| ledger.is_admin(group, seq - 1, sender));
                     message.by_member = ledger.is_member(group, position.0, entry)
                         && !ledger.lacks_recipient(group, position.0, entry);
                 }

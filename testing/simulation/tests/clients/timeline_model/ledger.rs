@@ -62,6 +62,7 @@ impl Roster {
 
 /// An encrypted message.
 pub(super) struct Entry {
+    id: EntryId,
     pub(super) author: String,
     /// The state in which it was encrypted.
     pub(super) state: StateId,
@@ -88,6 +89,8 @@ pub(super) struct Log {
     pub(super) authors: BTreeMap<u64, String>,
     pub(super) canonical: BTreeMap<u64, EntryId>,
     pub(super) placed: BTreeMap<EntryId, Placed>,
+    /// The commits and proposals, also lost ones, with the entries that have recorded them.
+    handshakes: Vec<(u64, Bytes)>,
 }
 
 #[derive(Default)]
@@ -107,6 +110,8 @@ pub(super) struct Ledger {
     after_commit: BTreeMap<Bytes, Roster>,
     rosters: BTreeMap<StateId, Roster>,
     parents: BTreeMap<StateId, StateId>,
+    /// The submitted commits and proposals that list a backlog.
+    lists: BTreeMap<EntryId, Bytes>,
 }
 
 /// The two people of a direct conversation.
@@ -136,6 +141,15 @@ impl Ledger {
         for (author, request) in submissions {
             // Only a DeMLS group needs the state, for entries that end up on the side.
             let parent = StateId::from_slice(&request.parent_state_id).ok();
+            let lists =
+                flags::authenticated_data(&request.message).is_some_and(|data| data.starts_with(b"backlog"));
+            if let Some(parent) = parent.filter(|_| lists) {
+                let proposal =
+                    hash::entry_id(&parent, &Content::Proposal { message: request.message.clone() });
+                for id in [proposal, hash::commit_state_id(&parent, &request.message).into()] {
+                    self.lists.insert(id, request.message.clone());
+                }
+            }
             if request.group_info.is_empty() {
                 parent.into_iter().for_each(|state| _ = self.note_message(&author, state, &request.message));
             } else if !self.after_commit.contains_key(&request.message) {
@@ -170,7 +184,7 @@ impl Ledger {
     fn note_message(&mut self, author: &str, state: StateId, message: &Bytes) -> EntryId {
         let id = hash::entry_id(&state, &Content::Application { message: message.clone() });
         let (first, flags) = (flags::first_entry(message).unwrap_or(id), Flags::of(message));
-        self.entries.insert(id, Entry { author: author.into(), state, first, flags });
+        self.entries.insert(id, Entry { id, author: author.into(), state, first, flags });
         id
     }
 
@@ -185,7 +199,12 @@ impl Ledger {
                 log.is_demls = create.kind == GroupKind::Demls;
                 (Some(Roster::of(&create.group_info)), Vec::new())
             }
+            Item::Content(Content::Proposal { message }) => {
+                log.handshakes.push((seq, message.clone()));
+                (None, Vec::new())
+            }
             Item::Content(Content::Commit(commit)) => {
+                log.handshakes.push((seq, commit.message.clone()));
                 (Some(self.after_commit[&commit.message].clone()), Vec::new())
             }
             Item::Content(Content::Application { message }) => {
@@ -202,6 +221,7 @@ impl Ledger {
             log.authors.insert(seq, author);
             self.rosters.insert(state_id, roster);
         }
+        log.handshakes.extend(ids.iter().filter_map(|id| Some((seq, self.lists.get(id)?.clone()))));
         let is_late = matches!(item, Item::Mark(Mark::Late { .. }));
         for (index, id) in ids.into_iter().enumerate().filter(|(_, id)| self.entries.contains_key(id)) {
             log.placed.entry(id).or_insert(Placed { position: (seq, index), time_ms, is_late });
@@ -232,6 +252,19 @@ impl Ledger {
             && self.roster(group, seq).is_some_and(|roster| roster.admins.contains(device))
     }
 
+    /// The last entry up to `seq` by which a removal has listed a message.
+    pub(super) fn listed_at(&self, group: &AnyGroupId, seq: u64, entry: &Entry) -> Option<u64> {
+        let lists = |message: &Bytes| {
+            let data = flags::authenticated_data(message).unwrap_or_default();
+            data.windows(20).any(|id| entry.id.0.starts_with(id))
+        };
+        self.logs[group]
+            .handshakes
+            .iter()
+            .rfind(|(at, message)| *at <= seq && lists(message))
+            .map(|(at, _)| *at)
+    }
+
     /// Whether the author of an entry counts as a member at `seq`. One who was added on the entry's branch does. A new invitation does not
     /// make up for a removal since the branch began.
     pub(super) fn is_member(&self, group: &AnyGroupId, seq: u64, entry: &Entry) -> bool {
@@ -239,6 +272,7 @@ impl Ledger {
         let mut since = log.states.range(..=seq).map(|(_, state)| &self.rosters[state]).rev();
         let has_author = |roster: &Roster| roster.members.contains(&entry.author);
         match log.is_demls {
+            true if self.listed_at(group, seq, entry).is_some() => true,
             true => !has_author(fork) || since.take_while(|roster| roster.epoch > fork.epoch).all(has_author),
             false => since.next().is_some_and(has_author),
         }
@@ -254,6 +288,7 @@ impl Ledger {
         };
         let mut earlier = self.logs[group].states.range(..=seq).rev().map(|(_, state)| &self.rosters[state]);
         has_other(self.readers(entry))
+            && self.listed_at(group, seq, entry).is_none()
             && earlier.next().is_some_and(|head| !has_other(head))
             && earlier.any(has_other)
     }

@@ -1,0 +1,118 @@
+//! The messages that the log expects behind their sender's removal, because the removal has [listed](Backlogs) them.
+
+use std::collections::BTreeMap;
+
+use group_log::{EntryId, GroupId};
+use rusqlite::{Connection, OptionalExtension, params};
+
+use super::{Rank, timeline::clamp};
+use crate::{
+    limits::{MAX_BACKLOG_MESSAGES, MAX_BACKLOGS},
+    model::{
+        StoreError,
+        backlog::{Backlogs, ID_BYTES},
+    },
+};
+
+/// An SQL condition: the row `m` of `messages` is listed.
+pub(super) fn is_listed() -> String {
+    format!(
+        "EXISTS (SELECT 1 FROM backlogs WHERE group_id = m.group_id AND member = m.sender AND instr(ids, substr(m.entry_id, 1, {ID_BYTES})))"
+    )
+}
+
+/// Lists the messages of these senders that this device has, and that the log has not placed yet.
+pub(crate) fn undecided(
+    db: &Connection,
+    group: &GroupId,
+    is_meant: impl Fn(&[u8]) -> bool,
+) -> Result<Backlogs, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT sender, entry_id FROM messages INDEXED BY messages_by_position
+         WHERE group_id = ?1 AND position = ?2 AND entry_id IS NOT NULL ORDER BY seq DESC",
+    )?;
+    let rows = query.query_map(params![group.as_bytes(), Rank::UNDECIDED.0], |row| {
+        Ok((row.get::<_, Vec<u8>>(0)?, EntryId(row.get(1)?)))
+    })?;
+    let meant = rows.filter(|row| row.as_ref().map_or(true, |(sender, _)| is_meant(sender)));
+    Ok(Backlogs::new(meant.take(MAX_BACKLOG_MESSAGES).collect::<Result<Vec<_>, _>>()?))
+}
+
+/// Replaces a device's list by that of the entry `seq`, and deletes the oldest lists beyond the bound.
+pub(crate) fn write(
+    db: &Connection,
+    group: &GroupId,
+    seq: u64,
+    member: &[u8],
+    is_admin: bool,
+    ids: &[u8],
+) -> Result<(), StoreError> {
+    db.execute(
+        "INSERT OR REPLACE INTO backlogs VALUES (?1, ?2, ?3, ?4, 0, ?5)",
+        params![group.as_bytes(), member, clamp(seq), is_admin, ids],
+    )?;
+    db.execute(
+        "DELETE FROM backlogs WHERE rowid IN (SELECT rowid FROM backlogs WHERE group_id = ?1 ORDER BY seq DESC, member LIMIT -1 OFFSET ?2)",
+        params![group.as_bytes(), MAX_BACKLOGS as u32],
+    )?;
+    Ok(())
+}
+
+/// If an entry of this device is listed: whether the device was an admin then.
+pub(crate) fn find(
+    db: &Connection,
+    group: &GroupId,
+    member: &[u8],
+    entry: &EntryId,
+) -> Result<Option<bool>, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT is_admin FROM backlogs WHERE group_id = ?1 AND member = ?2 AND instr(ids, ?3)",
+    )?;
+    Ok(query
+        .query_row(params![group.as_bytes(), member, &entry.0[..ID_BYTES]], |row| row.get(0))
+        .optional()?)
+}
+
+/// Lets the message with this number count as an admin's, if it is a deletion.
+pub(crate) fn note_admin(db: &Connection, group: &GroupId, number: u64) -> Result<(), StoreError> {
+    let mut update = db.prepare_cached(
+        "UPDATE messages SET by_admin = 1 WHERE group_id = ?1 AND seq = ?2 AND kind = 4 AND by_admin IS NULL",
+    )?;
+    update.execute(params![group.as_bytes(), clamp(number)])?;
+    Ok(())
+}
+
+/// The devices that have a list, and whether the removal of each is owed.
+pub(crate) fn members(db: &Connection, group: &GroupId) -> Result<BTreeMap<Vec<u8>, bool>, StoreError> {
+    let mut query = db.prepare_cached("SELECT member, is_owed FROM backlogs WHERE group_id = ?1")?;
+    Ok(query
+        .query_map([group.as_bytes()], |row| Ok((row.get(0)?, row.get(1)?)))?
+        .collect::<Result<_, _>>()?)
+}
+
+pub(crate) fn set_owed(
+    db: &Connection,
+    group: &GroupId,
+    member: &[u8],
+    is_owed: bool,
+) -> Result<(), StoreError> {
+    let mut update =
+        db.prepare_cached("UPDATE backlogs SET is_owed = ?3 WHERE group_id = ?1 AND member = ?2")?;
+    update.execute(params![group.as_bytes(), member, is_owed])?;
+    Ok(())
+}
+
+pub(crate) fn forget(db: &Connection, group: &GroupId, member: &[u8]) -> Result<(), StoreError> {
+    db.execute(
+        "DELETE FROM backlogs WHERE group_id = ?1 AND member = ?2",
+        params![group.as_bytes(), member],
+    )?;
+    Ok(())
+}
+
+/// Deletes the lists of the entries up to `seq`.
+pub(crate) fn forget_up_to(db: &Connection, group: &GroupId, seq: u64) -> Result<(), StoreError> {
+    let mut delete = db.prepare_cached("DELETE FROM backlogs WHERE group_id = ?1 AND seq <= ?2")?;
+    delete.execute(params![group.as_bytes(), clamp(seq)])?;
+    Ok(())
+}

@@ -1,0 +1,278 @@
+//! A site reports a removal ahead of its backlog. What the member wrote before the removal counts, and nothing else does.
+
+use std::{sync::Arc, time::Duration};
+
+use group_log::{Content, fork::Item};
+use mls_client::{
+    GroupId, Options, Role, Status,
+    app::{Delivery, Group, GroupKind, Invitations, TimelineQuery},
+};
+use simulation::wire::{GATEWAYS, Party, Quality};
+use testbed::wait::eventually;
+use tokio::time::sleep;
+
+use crate::{
+    branches::story::{finish, story_with},
+    support::{Member, SITES, Service, impatient, simulate_with_a_site, until},
+    timeline_rules::{new_app, say},
+    timelines::{exchange, handles, items},
+};
+
+const SHIP: usize = SITES - 1;
+const WRITTEN_ABOARD: [&str; 4] = ["(deleted)", "(deleted)", "edited", "bye"];
+const UNDONE: [&str; 2] = ["old", "spam"];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Exit {
+    /// Another member aboard commits the proposal.
+    LeaveAboard,
+    /// A member ashore does, who has read none of the backlog.
+    LeaveAshore,
+    Remove,
+}
+
+fn add_thin_line(service: &Service) {
+    let quality = Quality { round_trip: Duration::from_millis(600), kbits: 64 };
+    service.world.wire().add_line([GATEWAYS + SITES as Party].into(), quality);
+}
+
+async fn cut(service: &Service, component: &[u8; SITES]) {
+    service.split(component, Some(0)).await;
+    // A site takes longer to give up on its line.
+    sleep(Duration::from_secs(60)).await;
+}
+
+/// Delays what follows it by 20 seconds on the line.
+async fn send_ballast(group: &Group) {
+    (0..5).for_each(|_| _ = group.queue(vec![0; 32_000], true).unwrap());
+    group.flush().await.unwrap();
+}
+
+/// Without the ballast.
+fn texts(group: &Group) -> Vec<String> {
+    crate::timelines::texts(group).into_iter().filter(|text| !text.starts_with('\0')).collect()
+}
+
+/// Ann and Cid are ashore, and the admins Dee and Bob aboard. Bob writes [`WRITTEN_ABOARD`] in two epochs while the line is cut.
+async fn write_aboard(service: &Service, private_handshakes: bool) -> (Vec<Member>, GroupId) {
+    let options = Options { private_handshakes, ..impatient() };
+    let (members, id) = story_with(service, &["ann", "cid", "dee", "bob"], options).await;
+    let [ann, cid, dee, bob] = &handles(&members, &id)[..] else { panic!() };
+    // A group with private handshakes has no roles, so Bob can delete only his own posts there.
+    for admin in ["dee", "bob"].into_iter().filter(|_| !private_handshakes) {
+        ann.set_role(admin, Role::Admin).await.unwrap();
+    }
+    let old = say(bob, "old").await;
+    sleep(Duration::from_secs(1)).await;
+    let spam = say(if private_handshakes { bob } else { cid }, "spam").await;
+    service.stable(&id).await;
+    exchange(&members, &id).await;
+
+    add_thin_line(service);
+    cut(service, &[0, 0, 1]).await;
+    send_ballast(dee).await;
+    let first = say(bob, "first").await;
+    dee.update().await.unwrap();
+    bob.sync().await.unwrap();
+    bob.delete_message(&old).await.unwrap();
+    bob.delete_message(&spam).await.unwrap();
+    bob.edit(&first, "edited").await.unwrap();
+    say(bob, "bye").await;
+    dee.sync().await.unwrap();
+    assert_eq!(texts(dee), WRITTEN_ABOARD);
+    (members, id)
+}
+
+/// The line returns, and the log gets the site's handshakes.
+async fn heal_until_reported(service: &Service, id: &GroupId) {
+    let before = service.log(id).len();
+    service.world.wire().mend_all();
+    let is_handshake =
+        |item: &Item| matches!(item, Item::Content(Content::Commit(_) | Content::Proposal { .. }));
+    let is_reported = || {
+        let (sides, ..) = service.marks(id);
+        sides > 0 || service.log(id)[before..].iter().any(|entry| is_handshake(&entry.item))
+    };
+    until("the handshakes have crossed", is_reported).await;
+}
+
+/// Members take turns until the backlog has crossed.
+async fn drain(service: &Service, members: &[Member], id: &GroupId) {
+    for member in members {
+        finish(member, id).await;
+    }
+    service.stable(id).await;
+    exchange(members, id).await;
+    assert!(matches!(members[3].group(id).unwrap().status, Status::Left(_)));
+}
+
+async fn exit_with_a_backlog(service: &Service, exit: Exit, branch_loses: bool, private_handshakes: bool) {
+    let (members, id) = write_aboard(service, private_handshakes).await;
+    let groups = handles(&members, &id);
+    let [ann, _, dee, bob] = &groups[..] else { panic!() };
+    match exit {
+        Exit::Remove => {
+            dee.remove(&["bob"]).await.unwrap();
+            bob.sync().await.unwrap();
+        }
+        Exit::LeaveAboard | Exit::LeaveAshore => bob.leave().await.unwrap(),
+    }
+    if exit == Exit::LeaveAboard {
+        dee.sync().await.unwrap();
+        dee.update().await.unwrap();
+    }
+    if branch_loses {
+        ann.update().await.unwrap();
+    }
+    heal_until_reported(service, &id).await;
+    // Its author repeats a lost proposal, and a lost removal that the cluster cannot see.
+    if exit == Exit::Remove && private_handshakes {
+        let is_removed = async || {
+            finish(&members[2], &id).await;
+            ann.sync().await.unwrap();
+            (members[0].group(&id).unwrap().members.len() == 3).then_some(())
+        };
+        eventually("the removal has crossed", Duration::from_secs(60), is_removed).await.unwrap();
+    } else if exit == Exit::LeaveAshore || private_handshakes {
+        let is_proposed = async || {
+            finish(&members[3], &id).await;
+            service
+                .log(&id)
+                .iter()
+                .any(|entry| matches!(entry.item, Item::Content(Content::Proposal { .. })))
+                .then_some(())
+        };
+        eventually("the proposal has crossed", Duration::from_secs(60), is_proposed).await.unwrap();
+    }
+    ann.sync().await.unwrap();
+    ann.update().await.unwrap();
+    drain(service, &members, &id).await;
+
+    for group in &groups {
+        assert_eq!(texts(group), WRITTEN_ABOARD);
+        assert!(items(group).iter().all(|item| item.failure.is_none()));
+    }
+    let mut query = TimelineQuery::default();
+    query.with_changes = true;
+    let all = ann.load(&query).unwrap().items;
+    let removal =
+        all.iter().rposition(|item| item.change.as_ref().is_some_and(|change| change.subject == "bob"));
+    assert!(
+        removal < all.iter().position(|item| item.text == "edited"),
+        "the removal has overtaken the backlog"
+    );
+}
+
+macro_rules! exits {
+    ($($name:ident: $exit:ident, $branch_loses:literal, $private:literal;)*) => {$(
+        #[test]
+        fn $name() {
+            simulate_with_a_site(async |service| exit_with_a_backlog(service, Exit::$exit, $branch_loses, $private).await);
+        }
+    )*};
+}
+
+exits! {
+    a_member_who_leaves_aboard_keeps_the_backlog: LeaveAboard, false, false;
+    a_member_who_leaves_on_a_losing_branch_keeps_the_backlog: LeaveAboard, true, false;
+    a_member_whose_leave_is_committed_ashore_keeps_the_backlog: LeaveAshore, false, false;
+    a_member_who_proposes_again_after_the_branch_has_lost_keeps_the_backlog: LeaveAshore, true, false;
+    a_member_who_is_removed_aboard_keeps_the_backlog: Remove, false, false;
+    a_member_who_is_removed_on_a_losing_branch_keeps_the_backlog: Remove, true, false;
+    a_member_who_leaves_with_private_handshakes_keeps_the_backlog: LeaveAboard, true, true;
+    a_member_who_is_removed_with_private_handshakes_keeps_the_backlog: Remove, true, true;
+}
+
+#[test]
+fn a_removal_aboard_does_not_cover_what_the_member_writes_at_another_gateway() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = write_aboard(service, false).await;
+        let [ann, cid, dee, bob] = &handles(&members, &id)[..] else { panic!() };
+        cut(service, &[0, 1, 2]).await;
+        members[3].move_to(1);
+        say(bob, "unseen").await;
+        dee.remove(&["bob"]).await.unwrap();
+        service.split(&[0, 1, 0], Some(0)).await;
+        until("the removal has crossed", || {
+            service.log(&id).iter().filter(|entry| entry.author.as_ref() == Some(members[2].id())).count()
+                >= 2
+        })
+        .await;
+        service.heal().await;
+        drain(service, &members, &id).await;
+        assert_eq!([texts(ann), texts(cid), texts(dee)], [WRITTEN_ABOARD; 3]);
+        let failed = items(bob).into_iter().filter(|item| item.failure.is_some());
+        assert_eq!(Vec::from_iter(failed.map(|item| item.text)), ["unseen"]);
+    });
+}
+
+#[test]
+fn a_ban_aboard_undoes_the_backlog() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = write_aboard(service, false).await;
+        let [ann, cid, dee, bob] = &handles(&members, &id)[..] else { panic!() };
+        dee.set_role("bob", Role::Banned).await.unwrap();
+        heal_until_reported(service, &id).await;
+        drain(service, &members, &id).await;
+        assert_eq!([texts(ann), texts(cid), texts(dee)], [UNDONE; 3]);
+        assert!(items(bob).pop().unwrap().failure.is_some());
+    });
+}
+
+/// Nobody ashore has seen what Bob's proposal lists, and he could release it at any time.
+async fn act_against_a_leaver(service: &Service, is_ban: bool) {
+    let (members, id) = write_aboard(service, false).await;
+    let [ann, cid, dee, bob] = &handles(&members, &id)[..] else { panic!() };
+    bob.leave().await.unwrap();
+    heal_until_reported(service, &id).await;
+    ann.sync().await.unwrap();
+    if is_ban {
+        ann.update().await.unwrap();
+        ann.set_role("bob", Role::Banned).await.unwrap();
+    } else {
+        ann.remove(&["bob"]).await.unwrap();
+    }
+    drain(service, &members, &id).await;
+    assert_eq!([texts(ann), texts(cid), texts(dee)], [UNDONE; 3]);
+}
+
+#[test]
+fn a_ban_ends_the_list_of_a_member_who_has_left() {
+    simulate_with_a_site(async |service| act_against_a_leaver(service, true).await);
+}
+
+#[test]
+fn a_removal_ends_the_list_of_a_member_who_is_leaving() {
+    simulate_with_a_site(async |service| act_against_a_leaver(service, false).await);
+}
+
+#[test]
+fn a_direct_conversation_aboard_keeps_both_sides_when_one_person_leaves() {
+    simulate_with_a_site(async |service| {
+        let [ann, bob] = ["ann", "bob"].map(|name| {
+            let transport = Arc::new(service.transport(name, SHIP).gateway().clone());
+            new_app(service, name, Invitations::Accept, transport, 0)
+        });
+        bob.client().publish_key_packages().await.unwrap();
+        ann.client().publish_key_packages().await.unwrap();
+        let anns = ann.direct("bob", GroupKind::Demls).await.unwrap();
+        bob.sync().await.unwrap();
+        let bobs = bob.handle(anns.id().clone());
+        cut(service, &[0, 0, 1]).await;
+        say(&anns, "read").await;
+        bobs.sync().await.unwrap();
+        say(&bobs, "bye").await;
+        bobs.leave().await.unwrap();
+        anns.sync().await.unwrap();
+        anns.update().await.unwrap();
+        service.heal().await;
+        sleep(Duration::from_secs(60)).await;
+        for group in [&anns, &bobs] {
+            group.sync().await.unwrap();
+            assert_eq!(texts(group), ["read", "bye"]);
+            assert!(
+                items(group).iter().all(|item| item.failure.is_none() && item.delivery == Delivery::Sent)
+            );
+        }
+    });
+}
