@@ -6,6 +6,7 @@ use super::{
     record::{Record, SHARED},
     refusal::Refusal,
     store::{State, Store},
+    throttle::Direction,
 };
 
 /// An upload's time advances in so many steps for each retention time. That bounds the writes, and gateways that renew it at once write the
@@ -56,7 +57,16 @@ impl Files {
             return Ok(None);
         };
         let (age, step) = (store.age(old.stored_ms).as_millis() as u64, store.renewal_step_ms());
-        if age < step || store.unsent.lock().contains(&old.hash) {
+        let is_unsent = store.unsent.lock().contains(&old.hash);
+        // It is the only copy, and its owner is about to delete theirs. A request with a body has had this check.
+        if is_unsent
+            && renewal.upload.size == 0
+            && self.throttle.admit(old.owner, Direction::Down).and_then(|slot| slot.charge(old.size)).is_ok()
+            && store.drop_if_damaged_under(&adding, &old.hash, Check::Content).await?
+        {
+            return Ok(Some(State::Unknown));
+        }
+        if age < step || is_unsent {
             return Ok(Some(State::Stored(old)));
         }
         if let Some(site) = &self.site {

@@ -95,6 +95,22 @@ async fn an_upload_replaces_a_damaged_file_that_is_still_unsent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_renewal_of_a_damaged_file_that_is_still_unsent_asks_for_its_bytes() {
+    let ship = ship().await;
+    let (site, aboard) = (&ship.aboard(0), [0, 1].map(|at| ann(&ship, &ship.aboard(at))));
+    ship.line.cut(Cut::Reset).unwrap();
+    for change in DAMAGES {
+        for owner in &aboard {
+            let file = File::random(5000);
+            assert_eq!((aboard[0].put(&file).await, owner.renew(&file, false).await), (Ok(201), Ok(204)));
+            damage(site, &file, change);
+            assert_eq!(owner.renew(&file, false).await, refused("404 NOT_FOUND"));
+            assert_eq!((owner.renew(&file, true).await, owner.get(&file).await), (Ok(201), Ok(())));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_is_damaged_in_its_region_stops_crossing() {
     let (ship, file) = (ship().await, File::random(500_000));
     ann(&ship, &ship.ashore()).put(&file).await.unwrap();
