@@ -106,6 +106,6 @@ mod tests {
         }
         let data = list(1, 3).authenticated_data();
         assert!((0..data.len()).all(|end| Backlogs::read(&data[..end]).unwrap_or_default().all.is_empty()));
-        assert_eq!(Backlogs::new([]).authenticated_data(), []);
+        assert!(Backlogs::new([]).authenticated_data().is_empty());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use group_log::{EntryId, GroupId};
+use group_log::{EntryId, GroupId, StateId};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{Rank, timeline::clamp};
@@ -14,10 +14,11 @@ use crate::{
     },
 };
 
-/// An SQL condition: the row `m` of `messages` is listed.
+/// An SQL condition: the row `m` of `messages` is listed, or is later than its sender's removal on a lost branch.
 pub(super) fn is_listed() -> String {
     format!(
-        "EXISTS (SELECT 1 FROM backlogs WHERE group_id = m.group_id AND member = m.sender AND instr(ids, substr(m.entry_id, 1, {ID_BYTES})))"
+        "EXISTS (SELECT 1 FROM backlogs WHERE group_id = m.group_id AND member = m.sender AND (instr(ids, substr(m.entry_id, 1, {ID_BYTES}))
+         OR m.epoch >= (SELECT epoch FROM branch_entries WHERE group_id = m.group_id AND id = lost_commit)))"
     )
 }
 
@@ -38,7 +39,7 @@ pub(crate) fn undecided(
     Ok(Backlogs::new(meant.take(MAX_BACKLOG_MESSAGES).collect::<Result<Vec<_>, _>>()?))
 }
 
-/// Replaces a device's list by that of the entry `seq`, and deletes the oldest lists beyond the bound.
+/// Replaces a device's list by that of the entry `seq`.
 pub(crate) fn write(
     db: &Connection,
     group: &GroupId,
@@ -48,14 +49,55 @@ pub(crate) fn write(
     ids: &[u8],
 ) -> Result<(), StoreError> {
     db.execute(
-        "INSERT OR REPLACE INTO backlogs VALUES (?1, ?2, ?3, ?4, 0, ?5)",
+        "INSERT OR REPLACE INTO backlogs VALUES (?1, ?2, ?3, ?4, NULL, 0, ?5)",
         params![group.as_bytes(), member, clamp(seq), is_admin, ids],
     )?;
+    trim(db, group)
+}
+
+/// The entry `seq` has recorded a lost commit whose removal of a device is owed.
+pub(crate) fn note_owed(
+    db: &Connection,
+    group: &GroupId,
+    seq: u64,
+    member: &[u8],
+    commit: &EntryId,
+) -> Result<(), StoreError> {
     db.execute(
-        "DELETE FROM backlogs WHERE rowid IN (SELECT rowid FROM backlogs WHERE group_id = ?1 ORDER BY seq DESC, member LIMIT -1 OFFSET ?2)",
-        params![group.as_bytes(), MAX_BACKLOGS as u32],
+        "INSERT INTO backlogs VALUES (?1, ?2, ?3, 0, ?4, 1, x'') ON CONFLICT DO UPDATE SET seq = ?3, lost_commit = ?4, is_owed = 1",
+        params![group.as_bytes(), member, clamp(seq), commit.0],
+    )?;
+    trim(db, group)
+}
+
+pub(crate) fn note_repeated(db: &Connection, group: &GroupId, member: &[u8]) -> Result<(), StoreError> {
+    db.execute(
+        "UPDATE backlogs SET is_owed = 0 WHERE group_id = ?1 AND member = ?2",
+        params![group.as_bytes(), member],
     )?;
     Ok(())
+}
+
+/// Deletes the lists beyond the bound: empty ones first, and then the oldest.
+fn trim(db: &Connection, group: &GroupId) -> Result<(), StoreError> {
+    let mut delete = db.prepare_cached(
+        "DELETE FROM backlogs WHERE rowid IN
+         (SELECT rowid FROM backlogs WHERE group_id = ?1 ORDER BY length(ids) = 0, seq DESC, member LIMIT -1 OFFSET ?2)",
+    )?;
+    delete.execute(params![group.as_bytes(), MAX_BACKLOGS as u32])?;
+    Ok(())
+}
+
+/// The lost commit whose removal of this device the log has repeated, or owes.
+pub(crate) fn lost_commit(
+    db: &Connection,
+    group: &GroupId,
+    member: &[u8],
+) -> Result<Option<StateId>, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT lost_commit FROM backlogs WHERE group_id = ?1 AND member = ?2 AND lost_commit IS NOT NULL",
+    )?;
+    Ok(query.query_row(params![group.as_bytes(), member], |row| row.get(0)).optional()?.map(StateId))
 }
 
 /// If an entry of this device is listed: whether the device was an admin then.
@@ -88,18 +130,6 @@ pub(crate) fn members(db: &Connection, group: &GroupId) -> Result<BTreeMap<Vec<u
     Ok(query
         .query_map([group.as_bytes()], |row| Ok((row.get(0)?, row.get(1)?)))?
         .collect::<Result<_, _>>()?)
-}
-
-pub(crate) fn set_owed(
-    db: &Connection,
-    group: &GroupId,
-    member: &[u8],
-    is_owed: bool,
-) -> Result<(), StoreError> {
-    let mut update =
-        db.prepare_cached("UPDATE backlogs SET is_owed = ?3 WHERE group_id = ?1 AND member = ?2")?;
-    update.execute(params![group.as_bytes(), member, is_owed])?;
-    Ok(())
 }
 
 pub(crate) fn forget(db: &Connection, group: &GroupId, member: &[u8]) -> Result<(), StoreError> {

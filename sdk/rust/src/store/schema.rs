@@ -397,12 +397,14 @@ const VERSIONS: [&str; 16] = [
     END;
     ",
     "
-    -- See store::backlogs. `seq`: the entry that has recorded the list. `is_owed`: a lost commit has removed the member, and the log has not.
+    -- See store::backlogs. `seq`: the entry that has recorded the list. `lost_commit`: one that has removed the member, which `is_owed` until
+    -- the log repeats it.
     CREATE TABLE backlogs (
         group_id BLOB NOT NULL,
         member BLOB NOT NULL,
         seq INTEGER NOT NULL,
         is_admin INTEGER NOT NULL,
+        lost_commit BLOB,
         is_owed INTEGER NOT NULL,
         ids BLOB NOT NULL,
         PRIMARY KEY (group_id, member)

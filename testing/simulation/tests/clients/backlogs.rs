@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::{
     branches::story::{finish, story_with},
-    support::{Member, SITES, Service, impatient, simulate_with_a_site, until},
+    support::{Member, QUIET, SITES, Service, impatient, simulate_with_a_site, until},
     timeline_rules::{new_app, say},
     timelines::{exchange, handles, items},
 };
@@ -244,6 +244,79 @@ fn a_ban_ends_the_list_of_a_member_who_has_left() {
 #[test]
 fn a_removal_ends_the_list_of_a_member_who_is_leaving() {
     simulate_with_a_site(async |service| act_against_a_leaver(service, false).await);
+}
+
+#[test]
+fn a_ban_on_a_losing_branch_ends_the_list_before_its_author_repeats_it() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = write_aboard(service, false).await;
+        let [ann, cid, dee, bob] = &handles(&members, &id)[..] else { panic!() };
+        bob.leave().await.unwrap();
+        dee.sync().await.unwrap();
+        dee.update().await.unwrap();
+        dee.set_role("bob", Role::Banned).await.unwrap();
+        ann.update().await.unwrap();
+        heal_until_reported(service, &id).await;
+        finish(&members[0], &id).await;
+        service.stable(&id).await;
+        drain(service, &members, &id).await;
+        assert_eq!([texts(ann), texts(cid), texts(dee)], [UNDONE; 3]);
+    });
+}
+
+#[test]
+fn a_new_invitation_gives_no_effect_to_the_list_of_a_member_who_was_removed_ashore() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = write_aboard(service, false).await;
+        let [ann, cid, _, bob] = &handles(&members, &id)[..] else { panic!() };
+        ann.remove(&["bob"]).await.unwrap();
+        ann.invite(&["bob"]).await.unwrap();
+        bob.leave().await.unwrap();
+        heal_until_reported(service, &id).await;
+        service.stable(&id).await;
+        exchange(&members[..2], &id).await;
+        assert_eq!([texts(ann), texts(cid)], [UNDONE; 2]);
+    });
+}
+
+#[test]
+fn a_member_who_is_removed_and_invited_again_on_a_losing_branch_keeps_the_later_posts_too() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = write_aboard(service, false).await;
+        let groups = handles(&members, &id);
+        let [ann, _, dee, bob] = &groups[..] else { panic!() };
+        dee.remove(&["bob"]).await.unwrap();
+        bob.sync().await.unwrap();
+        dee.invite(&["bob"]).await.unwrap();
+        finish(&members[3], &id).await;
+        say(bob, "back").await;
+        ann.update().await.unwrap();
+        heal_until_reported(service, &id).await;
+        finish(&members[0], &id).await;
+        service.stable(&id).await;
+        exchange(&members, &id).await;
+        for group in &groups {
+            assert_eq!(texts(group), [&WRITTEN_ABOARD[..], &["back"]].concat());
+            assert!(items(group).iter().all(|item| item.failure.is_none()));
+        }
+    });
+}
+
+#[test]
+fn leaving_succeeds_for_a_member_of_a_branch_who_is_removed_meanwhile() {
+    simulate_with_a_site(async |service| {
+        let visitor = service.open("visitor", SHIP, impatient());
+        visitor.publish_key_packages().await.unwrap();
+        let (members, id) = story_with(service, &["ann", "cid", "dee"], impatient()).await;
+        cut(service, &[0, 0, 1]).await;
+        members[2].invite(&id, &[visitor.id().clone()]).await.unwrap();
+        assert_eq!(visitor.join_waiting(QUIET).await.unwrap(), std::slice::from_ref(&id));
+        visitor.leave(&id).await.unwrap();
+        members[2].sync(&id).await.unwrap();
+        members[2].update(&id).await.unwrap();
+        assert_eq!(members[2].group(&id).unwrap().members.len(), 3);
+        visitor.leave(&id).await.unwrap();
+    });
 }
 
 #[test]

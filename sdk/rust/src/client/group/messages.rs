@@ -1,11 +1,12 @@
 //! The outbox: sending messages, and leaving.
 
-use concordat_proto::gateway::v1::submit_response::Outcome;
+use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
 use group_log::GroupId;
 
 use super::{
     GroupDriver,
     commits::{is_state_mismatch, wants_public_handshakes},
+    consent::is_on_branch,
     drive::{Flow, Run},
     gaps::is_gap,
     revoked::is_for_due_leaf,
@@ -177,6 +178,12 @@ impl GroupDriver<'_> {
     pub(super) async fn leave(&self) -> Result<(), Error> {
         let was_member = self.record()?.takes_part();
         let asked = self.ask_to_leave().await;
+        let is_denied =
+            matches!(&asked, Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied));
+        // A client that has been a member only on a branch can read nothing once it is removed there.
+        if is_denied && self.record().is_ok_and(|record| record.leaving && is_on_branch(&record)) {
+            return Ok(());
+        }
         if was_member { self.unless_removed(asked).await } else { asked }
     }
 

@@ -1,7 +1,7 @@
 //! The backlog of a member who leaves or is removed: messages that a gateway has accepted, and that the log places behind the removal.
 //!
 //! Invariant: such a message counts only if the log had its id while its sender was a member, and nobody has removed or banned that sender
-//! since without having read it.
+//! since without having read it. A member whom a lost branch has removed and added again counts there like any that it has added.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,9 @@ use group_log::{
     ClientId, Content, EntryId, StateId,
     fork::{BranchEntry, LogEntry},
     person::person_of,
-    roles::Role,
+    roles::{Role, Roles},
 };
+use openmls::prelude::MlsGroup;
 
 use super::{process::Made, work::BranchWork};
 use crate::{
@@ -19,6 +20,13 @@ use crate::{
     model::{Roster, backlog::Backlogs, timeline::direct},
     store::{Removal, backlogs, branch_entries},
 };
+
+pub(super) struct LostCommit {
+    id: EntryId,
+    parent: StateId,
+    author: ClientId,
+    lists: Backlogs,
+}
 
 impl BranchWork<'_> {
     /// What this client's proposal to leave lists.
@@ -48,6 +56,12 @@ impl BranchWork<'_> {
         Ok(backlogs::find(self.db, &self.group, author.as_bytes(), &made.id)?)
     }
 
+    /// Whether the log's removal of a message's sender only repeats one on the message's own branch, which has added the sender again.
+    pub(super) fn follows_lost_removal(&self, author: &ClientId, made: &Made<'_>) -> Result<bool, Error> {
+        let lost = backlogs::lost_commit(self.db, &self.group, author.as_bytes())?;
+        Ok(lost.is_some_and(|lost| self.descends(&made.parent, &lost)))
+    }
+
     /// The log's entry `seq` has recorded a proposal.
     pub(super) fn note_backlog_of_proposal(
         &self,
@@ -60,7 +74,7 @@ impl BranchWork<'_> {
             && let Some(leaving) = self.look_if_held(&made.parent, leaving_clients)?
             && leaving.iter().any(|leaver| leaver == author.as_bytes())
         {
-            self.keep_lists(&lists, seq, |sender| self.may_list(author, sender))?;
+            self.keep_lists(&lists, &made.parent, seq, |sender| self.may_list(author, sender))?;
         }
         Ok(())
     }
@@ -74,73 +88,90 @@ impl BranchWork<'_> {
         me: &ClientId,
     ) -> Result<(), Error> {
         let listed = backlogs::members(self.db, &self.group)?;
-        // The lost commit has decided about the list of a removal that is repeated here.
-        // A device that has left can no longer fetch that commit.
+        // The lost commit has decided about the list of a removal that is repeated here. A device that has left can no longer fetch that
+        // commit, and assumes one.
         let is_owed = |member: &[u8]| {
             listed.get(member) == Some(&true) || (self.record.leaving && member == me.as_bytes())
         };
         let (repeated, new): (Vec<_>, Vec<_>) =
             self.removals_in(state.into()).partition(|removal| is_owed(&removal.member.0));
-        self.replace_lists(&new, &Backlogs::of(message), seq, is_owed)?;
+        let head = self.record.state_id();
+        self.replace_lists(&new, &Backlogs::of(message), &head, seq)?;
         for removal in repeated {
-            backlogs::set_owed(self.db, &self.group, &removal.member.0, false)?;
+            backlogs::note_repeated(self.db, &self.group, &removal.member.0)?;
         }
+        self.end_lists_of_banned(&head, &state)
+    }
+
+    /// Ends the lists of the people whom the commit from `parent` to `state` bans.
+    fn end_lists_of_banned(&self, parent: &StateId, state: &StateId) -> Result<(), Error> {
         let listed = backlogs::members(self.db, &self.group)?;
-        if !listed.is_empty()
-            && let Some(roles) = self.look_if_held(&state, roles::of)?.flatten()
-        {
-            for banned in listed.keys().filter(|member| roles.role(member) == Role::Banned) {
-                backlogs::forget(self.db, &self.group, banned)?;
+        if listed.is_empty() {
+            return Ok(());
+        }
+        let (before, after) = (self.roles_in(parent)?, self.roles_in(state)?);
+        for member in listed.keys() {
+            if has_role(after.as_ref(), member, Role::Banned)
+                && !has_role(before.as_ref(), member, Role::Banned)
+            {
+                backlogs::forget(self.db, &self.group, member)?;
             }
         }
         Ok(())
     }
 
-    /// The lists in the commits of a `Side` mark. Must be called before their bodies are deleted.
-    pub(super) fn lists_on_side(
-        &self,
-        mark: &LogEntry,
-        ids: &[EntryId],
-    ) -> Result<BTreeMap<EntryId, Backlogs>, Error> {
+    fn roles_in(&self, state: &StateId) -> Result<Option<Roles>, Error> {
+        Ok(self.look_if_held(state, roles::of)?.flatten())
+    }
+
+    /// The commits of a `Side` mark, in its order. Must be called before their bodies are deleted.
+    pub(super) fn commits_on_side(&self, mark: &LogEntry, ids: &[EntryId]) -> Result<Vec<LostCommit>, Error> {
         let mut kept = Vec::new();
         for id in ids.iter().filter(|id| self.nodes.contains_key(&id.as_state())) {
             kept.extend(
                 branch_entries::body(self.db, &self.group, id)?.map(BranchEntry::try_from).transpose()?,
             );
         }
-        let lists = |body: &BranchEntry| match &body.content {
-            Content::Commit(commit) => Some((body.id(), Backlogs::of(&commit.message))),
-            _ => None,
+        let read = |body: &BranchEntry| {
+            let Content::Commit(commit) = &body.content else { return None };
+            let (id, lists) = (body.id(), Backlogs::of(&commit.message));
+            Some((id, LostCommit { id, parent: body.parent, author: body.author.clone(), lists }))
         };
-        Ok(mark.bodies.iter().chain(&kept).filter_map(lists).collect())
+        let mut commits: BTreeMap<_, _> = mark.bodies.iter().chain(&kept).filter_map(read).collect();
+        Ok(ids.iter().filter_map(|id| commits.remove(id)).collect())
     }
 
-    /// A lost commit decides about the lists only if its removal is owed. Any other removal is overruled, or its author repeats it with a new list.
-    ///
-    /// A gateway names only the removals that are still owed when this client reads the mark, and all members must decide alike.
-    pub(super) fn note_backlogs_on_side(
-        &self,
-        ids: &[EntryId],
-        lists: &BTreeMap<EntryId, Backlogs>,
-        seq: u64,
-    ) -> Result<(), Error> {
-        let commits = ids.iter().filter_map(|id| lists.get_key_value(id));
-        for (id, lists) in commits.filter(|_| !self.record.has_unverified_leaves()) {
-            let owed = self.look_if_held(&self.record.state_id(), |head| {
-                // A member needs no permission to leave.
-                let stands = |removal: &&Removal| match removal.is_leave {
-                    true => {
-                        [&removal.by, &removal.member].iter().all(|member| !seats(head, &member.0).is_empty())
-                    }
-                    false => self.is_due(head, &removal.by, &removal.member),
-                };
-                Vec::from_iter(self.removals_in(*id).filter(stands))
-            })?;
-            let owed = owed.unwrap_or_default();
-            self.replace_lists(&owed, lists, seq, |_| false)?;
-            for removal in owed {
-                backlogs::set_owed(self.db, &self.group, &removal.member.0, true)?;
+    /// A lost commit decides about the lists only if its removal is owed, or its ban permitted. Any other is overruled, or its author repeats it
+    /// with a new list.
+    pub(super) fn note_backlog_of_lost(&self, commit: &LostCommit, seq: u64) -> Result<(), Error> {
+        let head = self.record.state_id();
+        if self.record.has_unverified_leaves()
+            || self.was_removed_since(commit.author.as_bytes(), &commit.parent)?
+        {
+            return Ok(());
+        }
+        // A gateway names only the removals that are still owed when this client reads the mark, and all members must decide alike.
+        let mut owed = Vec::new();
+        for removal in self.removals_in(commit.id) {
+            let stands = |head: &MlsGroup| match removal.is_leave {
+                true => {
+                    [&removal.by, &removal.member].iter().all(|member| !seats(head, &member.0).is_empty())
+                }
+                false => self.is_due(head, &removal.by, &removal.member),
+            };
+            if self.look_if_held(&head, stands)? == Some(true)
+                && !self.was_removed_since(&removal.member.0, &commit.parent)?
+            {
+                owed.push(removal);
             }
+        }
+        self.replace_lists(&owed, &commit.lists, &commit.parent, seq)?;
+        for removal in owed {
+            backlogs::note_owed(self.db, &self.group, seq, &removal.member.0, &commit.id)?;
+        }
+        // Its author may repeat the ban only after the backlog has arrived.
+        if has_role(self.roles_in(&head)?.as_ref(), commit.author.as_bytes(), Role::Admin) {
+            self.end_lists_of_banned(&commit.parent, &commit.id.as_state())?;
         }
         Ok(())
     }
@@ -155,32 +186,47 @@ impl BranchWork<'_> {
         &self,
         removals: &[&Removal],
         lists: &Backlogs,
+        made_in: &StateId,
         seq: u64,
-        stays: impl Fn(&[u8]) -> bool,
     ) -> Result<(), Error> {
         let removals = Vec::from_iter(removals.iter().filter(|removal| !removal.is_leave));
         if removals.is_empty() {
             return Ok(());
         }
         for member in backlogs::members(self.db, &self.group)?.keys() {
-            if !stays(member) && removals.iter().any(|removal| ends_list(removal, member)) {
+            if removals.iter().any(|removal| ends_list(removal, member)) {
                 backlogs::forget(self.db, &self.group, member)?;
             }
         }
-        self.keep_lists(lists, seq, |sender| removals.iter().any(|removal| removal.member.0 == sender))
+        self.keep_lists(lists, made_in, seq, |sender| {
+            removals.iter().any(|removal| removal.member.0 == sender)
+        })
     }
 
-    /// Keeps the lists of such senders, if they are members at the head of the log.
-    fn keep_lists(&self, lists: &Backlogs, seq: u64, is_meant: impl Fn(&[u8]) -> bool) -> Result<(), Error> {
+    /// Keeps the lists of such senders, if the log has had them as members ever since the state `made_in`.
+    fn keep_lists(
+        &self,
+        lists: &Backlogs,
+        made_in: &StateId,
+        seq: u64,
+        is_meant: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), Error> {
         let head = self.look_if_held(&self.record.state_id(), |mls| (Roster::of(mls), roles::of(mls)))?;
         let Some((roster, roles)) = head else { return Ok(()) };
         let members = roster.ids();
         for (sender, ids) in lists.iter().filter(|(sender, _)| members.contains(sender) && is_meant(sender)) {
-            let is_admin = roles.as_ref().is_some_and(|roles| roles.role(sender) == Role::Admin);
-            backlogs::write(self.db, &self.group, seq, sender, is_admin, ids)?;
+            // A client has noted the departures of a commit that removes itself before it gets here.
+            if *made_in == self.record.state_id() || !self.was_removed_since(sender, made_in)? {
+                let is_admin = has_role(roles.as_ref(), sender, Role::Admin);
+                backlogs::write(self.db, &self.group, seq, sender, is_admin, ids)?;
+            }
         }
         Ok(())
     }
+}
+
+fn has_role(roles: Option<&Roles>, member: &[u8], role: Role) -> bool {
+    roles.is_some_and(|roles| roles.role(member) == role)
 }
 
 /// A person who leaves may remove their own devices in several commits.

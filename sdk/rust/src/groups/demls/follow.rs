@@ -61,9 +61,9 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
             work.tell_closed(entry.author.as_ref(), me);
         }
         Item::Mark(Mark::Side { ids, .. }) => {
-            let lists = work.lists_on_side(entry, ids)?;
+            let commits = work.commits_on_side(entry, ids)?;
             put_aside(work, entry, ids, recorded, me)?;
-            work.note_backlogs_on_side(ids, &lists, entry.seq)?;
+            commits.iter().try_for_each(|commit| work.note_backlog_of_lost(commit, entry.seq))?;
             work.owe(&followed.owed_leaves)?;
             let unowed = work.unowed_removals(ids)?;
             work.note_late_removals(ids, |removal| unowed.contains(removal))?;

@@ -210,7 +210,9 @@ impl BranchWork<'_> {
     fn is_void(&self, made: &Made<'_>) -> Result<bool, Error> {
         let aside = made.author.filter(|_| matches!(made.place, Place::Side { .. }));
         let Some(author) = aside.or(self.late_author(made)) else { return Ok(false) };
-        Ok(self.was_removed_since(author.as_bytes(), &made.parent)? && self.listed(made)?.is_none())
+        Ok(self.was_removed_since(author.as_bytes(), &made.parent)?
+            && self.listed(made)?.is_none()
+            && !self.follows_lost_removal(author, made)?)
     }
 
     /// Whether the log has removed a member after `state`, or after the state at which its branch begins.
