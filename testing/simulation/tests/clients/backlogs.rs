@@ -12,7 +12,7 @@ use testbed::wait::eventually;
 use tokio::time::sleep;
 
 use crate::{
-    branches::story::{finish, story_with},
+    branches::story::{finish, heal, story_with},
     support::{Member, QUIET, SITES, Service, impatient, simulate_with_a_site, until},
     timeline_rules::{new_app, say},
     timelines::{exchange, handles, items},
@@ -299,7 +299,41 @@ fn a_member_who_is_removed_and_invited_again_on_a_losing_branch_keeps_the_later_
             assert_eq!(texts(group), [&WRITTEN_ABOARD[..], &["back"]].concat());
             assert!(items(group).iter().all(|item| item.failure.is_none()));
         }
+        heal(service, &id, &members).await;
+        assert_eq!(members[0].group(&id).unwrap().members.len(), 4);
     });
+}
+
+/// Bob is removed and invited again aboard. Then he leaves there, or else is removed ashore.
+async fn end_a_second_membership(service: &Service, leaves: bool) {
+    let (members, id) = write_aboard(service, false).await;
+    let [ann, _, dee, bob] = &handles(&members, &id)[..] else { panic!() };
+    dee.remove(&["bob"]).await.unwrap();
+    bob.sync().await.unwrap();
+    dee.invite(&["bob"]).await.unwrap();
+    finish(&members[3], &id).await;
+    if leaves {
+        bob.leave().await.unwrap();
+        dee.sync().await.unwrap();
+        dee.update().await.unwrap();
+        ann.update().await.unwrap();
+    } else {
+        ann.remove(&["bob"]).await.unwrap();
+    }
+    heal_until_reported(service, &id).await;
+    service.stable(&id).await;
+    heal(service, &id, &members).await;
+    assert_eq!(members[0].group(&id).unwrap().members.len(), 3);
+}
+
+#[test]
+fn a_lost_invitation_after_an_own_removal_does_not_undo_a_removal_ashore() {
+    simulate_with_a_site(async |service| end_a_second_membership(service, false).await);
+}
+
+#[test]
+fn a_lost_invitation_after_an_own_removal_does_not_bring_back_a_member_who_has_left() {
+    simulate_with_a_site(async |service| end_a_second_membership(service, true).await);
 }
 
 #[test]

@@ -81,7 +81,7 @@ impl BranchWork<'_> {
 
     /// The commit at entry `seq` leads to `state`. Must be called before the head moves there.
     pub(super) fn note_backlog_of_commit(
-        &self,
+        &mut self,
         state: StateId,
         message: &[u8],
         seq: u64,
@@ -99,6 +99,10 @@ impl BranchWork<'_> {
         self.replace_lists(&new, &Backlogs::of(message), &head, seq)?;
         for removal in repeated {
             backlogs::note_repeated(self.db, &self.group, &removal.member.0)?;
+        }
+        // The gateway no longer calls a removal owed if this client reads the mark after the repetition.
+        for removal in self.fork.removals.iter_mut().filter(|removal| removal.commit == state.0) {
+            removal.was_owed |= listed.get(&removal.member.0) == Some(&true);
         }
         self.end_lists_of_banned(&head, &state)
     }

@@ -69,10 +69,32 @@ impl BranchWork<'_> {
         Ok(())
     }
 
-    /// A removal that ends an addition: of the same client later on its branch, or of any device of its person anywhere else.
-    fn removal_after(&self, addition: &Addition) -> Option<&Removal> {
+    /// Whether every device that this client's lost commit has added for `target` was removed later on that branch, or elsewhere by somebody
+    /// else. The queue cannot tell that from the repetition of a removal that came before the invitation.
+    pub(super) fn is_invitation_withdrawn(&self, commit: StateId, target: &Target) -> bool {
+        let is_withdrawn = |addition: &Addition| {
+            self.removals_after(addition).any(|removal| {
+                removal.member.0 == addition.invitee.member
+                    && (removal.by.0 != addition.by.member
+                        || self.descends(&StateId(removal.commit), &commit))
+            })
+        };
+        let added = self
+            .fork
+            .additions
+            .iter()
+            .filter(|of| of.commit == commit.0 && target.covers(&of.invitee.member));
+        added.map(is_withdrawn).reduce(|one, other| one && other) == Some(true)
+    }
+
+    fn removal_after<'w>(&'w self, addition: &'w Addition) -> Option<&'w Removal> {
+        self.removals_after(addition).next()
+    }
+
+    /// The removals that end an addition: of the same client later on its branch, or of any device of its person anywhere else.
+    fn removals_after<'w>(&'w self, addition: &'w Addition) -> impl Iterator<Item = &'w Removal> {
         let (added, invitee) = (StateId(addition.commit), &addition.invitee.member);
-        self.fork.removals.iter().find(|removal| {
+        self.fork.removals.iter().filter(move |removal| {
             let removed = StateId(removal.commit);
             person_of(&removal.member.0) == person_of(invitee)
                 && !removal.was_owed

@@ -11,7 +11,7 @@ use crate::{
     error::Error,
     groups::common::{identity::client_id_of, wire_format},
     intents::{Action, Cause, Departed, Origin, Removals},
-    model::{MemberId, Roster},
+    model::{Committed, MemberId, Roster},
     store::{OwedRemoval, Status},
 };
 
@@ -85,6 +85,11 @@ impl BranchWork<'_> {
 
     /// The log says that the commit which leads to `state` has lost.
     pub(super) fn repeat_lost(&mut self, state: StateId) {
+        let withdrawn = self.intents.keys(|intent| {
+            intent.provisional_in() == Some(state)
+                && matches!(&intent.action, Action::Invite(invite) if self.is_invitation_withdrawn(state, &invite.target))
+        });
+        self.intents.complete(&withdrawn, &Committed::NothingToDo, None);
         let lost = self.intents.keys(|intent| intent.provisional_in() == Some(state));
         let branch: BTreeSet<_> = self.line(&state).filter(|at| self.is_dead(at)).map(Into::into).collect();
         for key in &lost {
