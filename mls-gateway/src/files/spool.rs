@@ -60,7 +60,7 @@ impl Upload {
         hash: &Hash,
         mut sink: W,
     ) -> Result<W, Refusal> {
-        // On a CPU without SHA instructions, `ring` is about twice as fast as `sha2`.
+        // Unlike `sha2`, `ring` has assembly for CPUs without SHA instructions.
         let (mut piece, mut hasher) = (Vec::new(), Context::new(&SHA256));
         while self.read(&mut piece, CHUNK_BYTES).await? {
             (piece, hasher, sink) = blocking(move || {

@@ -184,7 +184,7 @@ impl BranchWork<'_> {
         self.fork.removals.iter().filter(move |removal| removal.commit == commit.0)
     }
 
-    /// Whoever removes a member that has not asked for it decides what counts. Earlier lists of that person, which may name messages that
+    /// A removal that the member has not proposed replaces its list. Earlier lists of that person, which may name messages that
     /// nobody has seen, end here.
     fn replace_lists(
         &self,
