@@ -40,6 +40,7 @@ impl Files {
         match (own?, other) {
             (State::Stored(record), _) | (_, Ok(Ok(State::Stored((_, record))))) => Ok(Some(record)),
             (State::Deleted, _) | (_, Ok(Ok(State::Deleted))) => Err(Refusal::deleted()),
+            (State::Crossing, _) | (_, Ok(Ok(State::Crossing))) => Err(Refusal::pending()),
             _ => Ok(None),
         }
     }

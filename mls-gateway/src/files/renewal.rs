@@ -43,6 +43,10 @@ impl Files {
         if let Some(renewed) = self.renew_stored(store, renewal).await? {
             return Ok(renewed);
         }
+        // Only the region knows whether this person has an upload there, and a site sends a file for one person at a time.
+        if store.unsent.lock().contains(&upload.hash) {
+            return Ok(State::Crossing);
+        }
         // It has stopped counting against the quota, so it cannot simply continue.
         store.delete_uploads(&upload.hash, |old| old.has_owner_of(upload) && store.is_over(old)).await?;
         // Also if somebody else's upload keeps the file, because that may be about to expire.

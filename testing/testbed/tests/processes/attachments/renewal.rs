@@ -172,6 +172,29 @@ async fn a_file_that_has_expired_ashore_crosses_again_for_its_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_is_refused_until_another_persons_upload_has_left_the_sites_queue() {
+    let ship = ship_with_copies(&[], &[]).await;
+    let at = |gateway: &Gateway, person| Caller::new(&ship.cluster, gateway, person).unwrap();
+    let (site, file) = (&ship.aboard(0), File::random(5000));
+    assert_eq!(at(&ship.ashore(), "ann").put(&file).await, Ok(201));
+    assert_eq!(at(site, "eve").put(&file).await, Ok(201));
+    let [ann, neighbour] = [0, 1].map(|gateway| at(&ship.aboard(gateway), "ann"));
+    until_got(&neighbour, &file, Ok(())).await;
+    for (caller, has_body) in [(&ann, false), (&ann, true), (&neighbour, false), (&neighbour, true)] {
+        assert_eq!(caller.renew(&file, has_body).await, refused("503 PENDING"));
+    }
+    assert_eq!(at(site, "eve").renew(&file, false).await, Ok(204));
+
+    ship.line.up(Quality::default()).unwrap();
+    until_sent(site).await;
+    until("the region to renew it", async || {
+        ann.renew(&file, true).await.unwrap();
+        count(&ship.ashore(), "shared") == 1
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_full_site_renews_a_copy_in_place_and_within_the_quota() {
     let files @ [older, renewed] = &[(); 2].map(|()| File::random(300_000));
     let ship = ship_with_copies(&["store-bytes=600000", "person-bytes=300000"], files).await;
