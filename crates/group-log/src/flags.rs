@@ -21,6 +21,8 @@ impl Flags {
     pub const REMOVES_GONE: Flags = Flags(8);
     /// An application message in the MIMI content format.
     pub const CONTENT: Flags = Flags(16);
+    /// A commit whose removals only repeat those of a losing branch, so that they withdraw no invitation.
+    pub const REPEATS_REMOVALS: Flags = Flags(32);
 
     /// Returns the union of both sets of flags.
     #[must_use]

@@ -1,12 +1,13 @@
 //! Who was added on a branch that has lost, and what has happened since that could withdraw the addition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use concordat_proto::log::v1 as pb;
 use group_log::{
     ClientId, Content, EntryId, EntryKind,
     account::digest,
-    fork::{ForkChange, ForkView, LogEntry, Recorded},
+    flags::Flags,
+    fork::{ForkChange, ForkView, Item, LogEntry, Recorded},
     membership::{Change, LostAddition, Mark},
 };
 use rocksdb::WriteBatch;
@@ -25,15 +26,30 @@ pub(crate) struct Lost {
     pub came_on_branch: bool,
 }
 
+/// The epoch after a person's latest departure, or 0.
+struct Departed {
+    /// Also by a proposal to leave.
+    at_all: u64,
+    by_commit: u64,
+}
+
+impl Departed {
+    /// A branch that adds the person anew has itself ended the membership that they proposed to end where it forks.
+    fn withdraws(&self, anchor_epoch: u64, is_new_device: bool) -> bool {
+        self.by_commit > anchor_epoch || self.at_all > anchor_epoch.saturating_add(u64::from(!is_new_device))
+    }
+}
+
 impl GroupRows {
     fn key_of(&self, kind: u8, client: &ClientId) -> Vec<u8> {
         [&prefix(kind, &self.group)[..], &digest(client.as_bytes())].concat()
     }
 
-    /// The epoch after a person's latest departure, or 0.
-    fn departed_epoch(&self, person: &ClientId) -> Result<u64, StoreError> {
-        let row = self.store.get(&self.key_of(DEPARTED, person))?;
-        Ok(row.and_then(|row| row.first_chunk().copied()).map_or(0, u64::from_be_bytes))
+    fn departed(&self, person: &ClientId) -> Result<Departed, StoreError> {
+        let row = self.store.get(&self.key_of(DEPARTED, person))?.unwrap_or_default();
+        let epoch = |bytes: Option<&[u8; 8]>| bytes.copied().map_or(0, u64::from_be_bytes);
+        // Older gateways wrote one number, which then stands for both.
+        Ok(Departed { at_all: epoch(row.first_chunk()), by_commit: epoch(row.last_chunk()) })
     }
 
     pub(crate) fn lost(&self, client: &ClientId) -> Result<Option<Lost>, StoreError> {
@@ -42,13 +58,13 @@ impl GroupRows {
         let (flags, rest) = row.split_first().ok_or_else(damaged)?;
         let (commit, inviter) = rest.split_first_chunk().ok_or_else(damaged)?;
         let Some(Recorded::Dead(dead)) = self.recorded(&EntryId(*commit))? else { return Err(damaged()) };
-        let departed = self.departed_epoch(&client.person())?;
+        let (departed, is_new_device) = (self.departed(&client.person())?, flags & NEW_DEVICE != 0);
         let addition = LostAddition {
             inviter: ClientId::new(inviter.to_vec()).map_err(|_| damaged())?,
             inviter_key: None,
             invitee: client.clone(),
-            is_new_device: flags & NEW_DEVICE != 0,
-            is_withdrawn: flags & WITHDRAWN != 0 || departed > dead.anchor_epoch,
+            is_new_device,
+            is_withdrawn: flags & WITHDRAWN != 0 || departed.withdraws(dead.anchor_epoch, is_new_device),
         };
         Ok(Some(Lost { commit: EntryId(*commit), addition, came_on_branch: flags & CAME_ON_BRANCH != 0 }))
     }
@@ -65,18 +81,18 @@ impl GroupRows {
         // An owed removal only repeats what a branch did, and that may have added the member again.
         if !change.is_empty() && self.fork()?.owed.is_empty() {
             self.withdraw(&change, &mut rows)?;
-            for person in change.departed.keys() {
-                // A reported proposal can be older than the last departure.
-                let epoch = entry.epoch.saturating_add(1).max(self.departed_epoch(person)?);
-                batch.put(self.key_of(DEPARTED, person), epoch.to_be_bytes());
-            }
+            self.put_departures(batch, entry, &change)?;
         }
         for (body, wire) in entry.bodies.iter().zip(bodies) {
             if body.content.kind() == EntryKind::Application {
                 continue;
             }
             let (id, change) = (body.id(), change_of(wire.facts.as_ref()));
-            self.withdraw(&change, &mut rows)?;
+            // A commit for an owed removal can lose too.
+            if !matches!(&body.content, Content::Commit(of) if Flags::of(&of.message).has(Flags::REPEATS_REMOVALS))
+            {
+                self.withdraw(&change, &mut rows)?;
+            }
             let (Content::Commit(commit), Some(Recorded::Dead(dead))) =
                 (&body.content, forks.recorded.get(&id))
             else {
@@ -98,6 +114,30 @@ impl GroupRows {
             }
         }
         rows.into_iter().for_each(|(key, row)| batch.put(key, row));
+        Ok(())
+    }
+
+    fn put_departures(
+        &self,
+        batch: &mut WriteBatch,
+        entry: &LogEntry,
+        change: &Change,
+    ) -> Result<(), StoreError> {
+        let is_proposal = matches!(entry.item, Item::Content(Content::Proposal { .. }));
+        let removed = change.removed.values().flatten().map(|of| of.client.person());
+        for person in change.departed.keys().cloned().chain(removed).collect::<BTreeSet<_>>() {
+            let before = self.departed(&person)?;
+            // The commit that removes a leaver does not name them as departed again.
+            if change.departed.contains_key(&person) || before.at_all > before.by_commit {
+                // A reported proposal can be older than the last departure.
+                let at_all = entry.epoch.saturating_add(1).max(before.at_all);
+                let by_commit = if is_proposal { before.by_commit } else { at_all };
+                batch.put(
+                    self.key_of(DEPARTED, &person),
+                    [at_all, by_commit].map(u64::to_be_bytes).as_flattened(),
+                );
+            }
+        }
         Ok(())
     }
 

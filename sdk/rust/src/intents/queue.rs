@@ -202,6 +202,18 @@ impl Queue {
         self.end(&made, &Ok(Committed::NothingToDo));
     }
 
+    /// The log has removed the leaves that repeated invitations were to replace. Any later leaf of the invitee is somebody else's repetition.
+    pub(crate) fn stop_replacing(&mut self, departed: &Departed<'_>) {
+        for row in self.rows.iter_mut().filter(|row| row.is_repeat) {
+            if let Action::Invite(invite) = &mut row.action
+                && departed.completes(&invite.target)
+            {
+                invite.replaces = false;
+                invite.leaves.iter_mut().for_each(|leaf| leaf.replaces = false);
+            }
+        }
+    }
+
     fn withdraw(&mut self, removal: &Removal<'_>, before: u64) {
         let withdrawn =
             self.keys(|row| row.id < before && withdraws(removal, row, &self.rows, self.is_attended(row)));

@@ -46,7 +46,9 @@ impl<'a> Departed<'a> {
 pub(crate) enum Cause {
     /// From a commit, on whichever branch.
     Commit,
-    /// From a commit for the log that may be an owed removal. That only repeats what a lost branch did.
+    /// From a commit that says that it only repeats what a lost branch did.
+    Owed,
+    /// From a commit for the log that may be such a repetition by an older client.
     PossiblyOwed,
     /// From the state that it has resynced into.
     Resync,
@@ -77,6 +79,7 @@ pub(crate) fn withdraws(
         (Removal::Seen(departed, cause), Action::Invite(invite)) => {
             let is_expected = match cause {
                 Cause::Commit => false,
+                Cause::Owed => true,
                 Cause::PossiblyOwed => intent.is_repeat && invite.replaces,
                 // The invitee was only ever a member in a state that has lost.
                 Cause::Resync => intent.is_repeat && !invite.replaces,

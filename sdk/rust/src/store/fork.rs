@@ -211,8 +211,14 @@ impl ForkRecord {
 
     pub(crate) fn note_removal(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>, is_undone: bool) {
         let (by, member) = (MemberId(by.to_vec()), MemberId(member));
-        let was_owed = self.owed.iter().any(|owed| owed.member == member);
-        self.removals.push(Removal { commit: commit.0, by, member, is_undone, was_owed, is_leave: false });
+        self.removals.push(Removal {
+            commit: commit.0,
+            by,
+            member,
+            is_undone,
+            was_owed: false,
+            is_leave: false,
+        });
     }
 
     pub(crate) fn note_leave(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>) {
@@ -227,7 +233,7 @@ impl ForkRecord {
     /// Keeps the removals of such members that these commits made beyond the commits themselves.
     pub(crate) fn keep_late_removals(&mut self, commits: &[EntryId], is_meant: impl Fn(&Removal) -> bool) {
         let made = self.removals.iter().filter(|r| !r.is_undone && commits.contains(&EntryId(r.commit)));
-        for removal in made.filter(|r| is_meant(r)) {
+        for removal in made.filter(|r| !r.was_owed && is_meant(r)) {
             if !self
                 .late_removals
                 .iter()

@@ -18,6 +18,7 @@ mod large_groups;
 mod machines;
 mod people;
 mod regions;
+mod reinvitations;
 mod running;
 mod splits;
 mod support;

@@ -153,12 +153,18 @@ impl Plan {
     }
 
     /// Says so if the commit removes members whom anybody may remove.
-    pub(crate) fn authenticated_data(&self, mls: &MlsGroup) -> Vec<u8> {
-        let may_go = |leaf: &LeafNodeIndex| {
-            self.due.contains(leaf) || self.owed.iter().any(|owed| owed.leaf == leaf.u32())
-        };
+    pub(crate) fn flags(&self, mls: &MlsGroup) -> Flags {
+        let may_go = |leaf: &LeafNodeIndex| self.due.contains(leaf) || self.is_owed(leaf);
         let is_said = self.removed.keys().any(may_go) && roles::of(mls).is_some();
-        if is_said { Flags::REMOVES_GONE.encode() } else { Vec::new() }
+        if is_said { Flags::REMOVES_GONE } else { Flags::default() }
+    }
+
+    fn is_owed(&self, leaf: &LeafNodeIndex) -> bool {
+        self.owed.iter().any(|owed| owed.leaf == leaf.u32())
+    }
+
+    pub(crate) fn removes_only_owed(&self) -> bool {
+        !self.removed.is_empty() && self.removed.keys().all(|leaf| self.is_owed(leaf))
     }
 
     /// Puts the own proposals into a commit.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use group_log::{ClientId, EntryId, StateId, hash};
+use group_log::{ClientId, EntryId, StateId, flags::Flags, hash};
 use openmls::prelude::QueuedProposal;
 
 use super::{
@@ -36,7 +36,11 @@ pub(crate) fn build_commit(
         return Ok(None);
     };
     let epoch = opened.mls().epoch().as_u64();
-    let data = match plan.authenticated_data(opened.mls()) {
+    // Further along a branch, the same leaf may belong to a new membership.
+    let repeats = plan.removes_only_owed() && current == work.record.state_id();
+    let flags =
+        plan.flags(opened.mls()).with(if repeats { Flags::REPEATS_REMOVALS } else { Flags::default() });
+    let data = match flags.encode() {
         // Older clients would not find the flags beside a list.
         flags if !flags.is_empty() => flags,
         _ => work.backlog_to_remove(&plan)?.authenticated_data(),
@@ -82,7 +86,8 @@ pub(crate) fn build_commit(
         work.fork.note_removal(state.into(), me.client_id().as_bytes(), member, is_undone);
     }
     if removes {
-        work.cancel_adds(&Roster::of(opened.mls()), own.next.mls(), true);
+        work.note_repetitions(state.into(), &current, flags);
+        work.cancel_adds(&Roster::of(opened.mls()), own.next.mls(), flags, true)?;
     }
     if let Some(by) = opened.mls().own_leaf_node().filter(|_| !pending.recipients.is_empty()) {
         work.note_additions(state, &MemberKey::of(by), &Roster::of(opened.mls()), own.next.mls());

@@ -155,7 +155,7 @@ fn committed(
     branch_entries::forget_body(work.db, &work.group, &made.id)?;
     work.leave_behind(&head)?;
     resolve_pending(work, state, at, entry.seq, &author);
-    work.decide_intents(state);
+    work.decide_intents(state)?;
     work.fork.additions.retain(|addition| addition.commit != state.0);
     match taken {
         // The branch that is winning has added this client again.
@@ -332,7 +332,7 @@ fn put_aside(
     }
     let commits: Vec<_> = ids.iter().filter_map(|id| work.nodes.get(&id.as_state()).cloned()).collect();
     for node in commits {
-        work.repeat_lost(node.id.as_state());
+        work.repeat_lost(node.id.as_state(), recorded.is_late)?;
         if node.is_own {
             work.renew_keys();
         }

@@ -73,7 +73,8 @@ impl BranchWork<'_> {
     pub(super) fn note_removals_left_behind(&mut self, from: &StateId) {
         let is_undecided = |state: &StateId| self.nodes.get(state).is_some_and(|node| node.verdict.is_none());
         let commits: Vec<EntryId> = self.line(from).filter(is_undecided).map(Into::into).collect();
-        self.fork.keep_late_removals(&commits, |_| true);
+        let standing = self.removals_not_undone();
+        self.fork.keep_late_removals(&commits, |removal| standing.contains(removal));
     }
 
     /// Forgets those that are not due at the new `head`, so that a member who is invited again later stays.

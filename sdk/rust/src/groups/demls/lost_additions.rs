@@ -1,11 +1,14 @@
 //! Additions on a branch that has lost. Any member may repeat one, but only if it has read that commit itself and knows of no later
 //! removal: a gateway can prevent a repetition, and cannot cause one.
+//!
+//! Invariant: an addition that follows the member's removal on its own branch is repeated like any other. The repetition of that removal does
+//! not withdraw it, and every other removal does.
 
 use std::collections::BTreeSet;
 
 use group_log::{
     ClientId, EntryId, StateId,
-    membership::{LostAddition, NoAccounts, may_repeat},
+    membership::{LostAddition, NoAccounts, State, may_repeat},
     person::person_of,
 };
 use openmls::prelude::MlsGroup;
@@ -14,7 +17,7 @@ use super::BranchWork;
 use crate::{
     error::Error,
     groups::common,
-    intents::{Action, Origin, Target},
+    intents::{Action, Key, Origin, Target},
     limits::MAX_LOST_ADDITIONS,
     model::{MemberId, MemberKey, Roster},
     store::{Addition, Notice, Removal},
@@ -51,15 +54,19 @@ impl BranchWork<'_> {
             return Ok(());
         }
         // The cluster enforces only the removal of a leaf that the branch began with. The other side may have invited the same client.
-        self.note_late_removals(ids, |removal| lost.iter().any(|of| of.invitee.member == removal.member.0))?;
+        let standing = self.removals_not_undone();
+        self.note_late_removals(ids, |removal| {
+            standing.contains(removal) && lost.iter().any(|of| of.invitee.member == removal.member.0)
+        })?;
         let head = self.roster(Some(self.record.state_id()))?.unwrap_or_default();
         for addition in lost.into_iter().filter(|of| ids.contains(&EntryId(of.commit))) {
             let (member, is_own) = (addition.invitee.member.clone(), addition.by.member == me.as_bytes());
-            let is_told = is_own && !addition.is_new_device;
+            let (is_told, is_second) = (is_own && !addition.is_new_device, self.follows_removal(&addition));
             if let Some(removal) = self.removal_after(&addition) {
-                let is_news = !self.descends(&StateId(removal.commit), &StateId(addition.commit));
+                let is_news = !self.descends(&StateId(removal.commit), &StateId(addition.commit))
+                    && !(is_second && self.removals_after(&addition).all(|of| of.by.0 == me.as_bytes()));
                 self.notices.extend((is_told && is_news).then_some(Notice::InvitationWithdrawn { member }));
-            } else if head.contains(&addition.invitee) {
+            } else if head.contains(&addition.invitee) && !is_second {
                 self.notices.extend(is_told.then_some(Notice::InvitedTwice { member }));
             } else if self.fork.lost_additions.len() < MAX_LOST_ADDITIONS {
                 self.fork.lost_additions.retain(|of| of.invitee.member != member);
@@ -67,6 +74,83 @@ impl BranchWork<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether it comes after a lost removal of the same client, or after the repetition of one.
+    fn follows_removal(&self, addition: &Addition) -> bool {
+        self.fork.removals.iter().filter(|removal| removal.member.0 == addition.invitee.member).any(
+            |removal| {
+                let removed = StateId(removal.commit);
+                (removal.was_owed || self.is_dead(&removed))
+                    && self.descends(&StateId(addition.commit), &removed)
+            },
+        )
+    }
+
+    /// The accepted commits that have brought a removed client back on the same branch.
+    fn additions_after<'w>(&'w self, removal: &'w Removal) -> impl Iterator<Item = &'w Addition> {
+        self.fork.additions.iter().filter(move |addition| {
+            let added = StateId(addition.commit);
+            addition.invitee.member == removal.member.0
+                && addition.commit != removal.commit
+                && self.nodes.get(&added).is_some_and(|node| node.processed)
+                && self.descends(&added, &StateId(removal.commit))
+        })
+    }
+
+    /// Unlike `Removal::is_undone`, this also knows of this client's own additions.
+    pub(super) fn removals_not_undone(&self) -> Vec<Removal> {
+        self.fork
+            .removals
+            .iter()
+            .filter(|removal| self.additions_after(removal).next().is_none())
+            .cloned()
+            .collect()
+    }
+
+    /// Those of these lost intents that have only removed devices which their branch has added again, with the keys that they have at `head`,
+    /// and by additions that stand there.
+    pub(super) fn undone_removals(&self, lost: &[Key], head: &StateId) -> Result<Vec<Key>, Error> {
+        if lost.is_empty() || self.fork.additions.is_empty() {
+            return Ok(Vec::new());
+        }
+        let Some((state, roster)) =
+            self.look_if_held(head, |mls| (common::membership_state(mls), Roster::of(mls)))?
+        else {
+            return Ok(Vec::new());
+        };
+        let is_undone = |commit: StateId, target: &Target| {
+            let made = self.fork.removals.iter().filter(|removal| {
+                target.covers(&removal.member.0) && self.descends(&commit, &StateId(removal.commit))
+            });
+            let counts = |of: &Addition| {
+                self.descends(&StateId(of.commit), &commit)
+                    && roster.contains(&of.invitee)
+                    && self.stands(&state, of)
+            };
+            made.map(|removal| self.additions_after(removal).any(counts)).reduce(|one, other| one && other)
+                == Some(true)
+        };
+        Ok(self.intents.keys(|intent| match (&intent.action, intent.provisional_in()) {
+            (Action::Remove(target), Some(commit)) => {
+                lost.contains(&intent.key()) && is_undone(commit, target)
+            }
+            _ => false,
+        }))
+    }
+
+    fn stands(&self, state: &State, addition: &Addition) -> bool {
+        let Addition { by, invitee, is_new_device, .. } = addition;
+        let (Ok(inviter), Ok(invitee)) =
+            (ClientId::new(by.member.clone()), ClientId::new(invitee.member.clone()))
+        else {
+            return false;
+        };
+        let (inviter_key, is_withdrawn) =
+            (Some(by.signature_key.clone().into()), self.removal_after(addition).is_some());
+        let lost =
+            LostAddition { inviter, inviter_key, invitee, is_new_device: *is_new_device, is_withdrawn };
+        may_repeat(state, &NoAccounts, &lost) == Ok(true)
     }
 
     /// Whether every device that this client's lost commit has added for `target` was removed later on that branch, or elsewhere by somebody
@@ -144,21 +228,11 @@ impl BranchWork<'_> {
         asked: &[MemberId],
         repeatable: &[MemberId],
     ) -> Result<(), Error> {
-        let state = self.look(common::membership_state)?;
-        let stands = |of: &&Addition| {
-            let (Ok(inviter), Ok(invitee)) =
-                (ClientId::new(of.by.member.clone()), ClientId::new(of.invitee.member.clone()))
-            else {
-                return false;
-            };
-            let (inviter_key, is_withdrawn) =
-                (Some(of.by.signature_key.clone().into()), self.removal_after(of).is_some());
-            let lost =
-                LostAddition { inviter, inviter_key, invitee, is_new_device: of.is_new_device, is_withdrawn };
-            may_repeat(&state, &NoAccounts, &lost) == Ok(true)
-        };
+        let (state, roster) = self.look(|mls| (common::membership_state(mls), Roster::of(mls)))?;
+        // The log may have overruled the removal that came before it.
+        let is_needed = |of: &&Addition| !roster.contains(&of.invitee) && self.stands(&state, of);
         let standing =
-            self.fork.lost_additions.iter().filter(stands).map(|of| MemberId(of.invitee.member.clone()));
+            self.fork.lost_additions.iter().filter(is_needed).map(|of| MemberId(of.invitee.member.clone()));
         let again: Vec<_> = standing.filter(|id| repeatable.contains(id)).collect();
         let ended = if again.is_empty() { asked } else { &again };
         self.fork.lost_additions.retain(|of| ended.iter().all(|id| id.0 != of.invitee.member));

@@ -86,6 +86,7 @@ impl BranchWork<'_> {
             Err(error) => return Ok(Taken::Unprocessable(error.to_string())),
         };
         self.note_removals(made, &parent, &staged);
+        self.note_repetitions(made.id, &made.parent, Flags::of(message));
         let notices =
             roles::notices(parent.mls(), staged.sender(), staged.commit(), message, &self.fork.owed);
         let before = Roster::of(parent.mls());
@@ -139,7 +140,7 @@ impl BranchWork<'_> {
         self.fork.may_owe_unseen &= is_external || !made.is_final();
         self.owes_name |= is_external && !matches!(made.place, Place::Side { .. });
         if removes {
-            self.cancel_adds(&before, merged.next.mls(), made.is_final());
+            self.cancel_adds(&before, merged.next.mls(), Flags::of(message), made.is_final())?;
         }
         Ok(if stays { Taken::Held } else { Taken::Removed })
     }

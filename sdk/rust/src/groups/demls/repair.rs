@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use group_log::{ClientId, StateId};
+use group_log::{ClientId, EntryId, StateId, flags::Flags};
 use openmls::prelude::{LeafNodeIndex, MlsGroup};
 
 use super::work::BranchWork;
@@ -12,7 +12,7 @@ use crate::{
     groups::common::{identity::client_id_of, wire_format},
     intents::{Action, Cause, Departed, Origin, Removals},
     model::{Committed, MemberId, Roster},
-    store::{OwedRemoval, Status},
+    store::{OwedRemoval, Status, backlogs},
 };
 
 /// The removals that are owed in the state that this client acts in, and whom they name. A client that is owed a removal itself, or is
@@ -83,33 +83,58 @@ impl BranchWork<'_> {
         self.fork.owed = owed;
     }
 
+    /// Marks the removals of a commit that only repeat those of a lost branch. Older clients do not set the flag.
+    pub(super) fn note_repetitions(&mut self, commit: EntryId, parent: &StateId, flags: Flags) {
+        let owed = if *parent == self.record.state_id() { self.fork.owed.clone() } else { Vec::new() };
+        for removal in self.fork.removals.iter_mut().filter(|removal| removal.commit == commit.0) {
+            removal.was_owed = (flags.has(Flags::REPEATS_REMOVALS) && !removal.is_leave)
+                || owed.iter().any(|owed| owed.member == removal.member);
+        }
+    }
+
     /// The log says that the commit which leads to `state` has lost.
-    pub(super) fn repeat_lost(&mut self, state: StateId) {
-        let withdrawn = self.intents.keys(|intent| {
+    pub(super) fn repeat_lost(&mut self, state: StateId, is_late: bool) -> Result<(), Error> {
+        let lost = self.intents.keys(|intent| intent.provisional_in() == Some(state));
+        // Late messages are encrypted again, and may have been written while the member was out.
+        let mut needless =
+            if is_late { Vec::new() } else { self.undone_removals(&lost, &self.record.state_id())? };
+        needless.extend(self.intents.keys(|intent| {
             intent.provisional_in() == Some(state)
                 && matches!(&intent.action, Action::Invite(invite) if self.is_invitation_withdrawn(state, &invite.target))
-        });
-        self.intents.complete(&withdrawn, &Committed::NothingToDo, None);
-        let lost = self.intents.keys(|intent| intent.provisional_in() == Some(state));
-        let branch: BTreeSet<_> = self.line(&state).filter(|at| self.is_dead(at)).map(Into::into).collect();
-        for key in &lost {
+        }));
+        needless.sort_unstable();
+        self.intents.complete(&needless, &Committed::NothingToDo, None);
+        for key in lost {
+            let Some(Action::Invite(invite)) = self.base.intents.action_mut(key).cloned() else { continue };
             // A member that the branch had removed before gets a new leaf, whether or not that removal is made again first.
-            if let Some(Action::Invite(invite)) = self.base.intents.action_mut(*key) {
-                invite.replaces |= self.fork.has_removal(&branch, |member| invite.target.covers(member));
+            let mut replaces = invite.replaces;
+            for removal in self.fork.removals.iter().filter(|removal| invite.target.covers(&removal.member.0))
+            {
+                let removed = StateId(removal.commit);
+                replaces |= self.is_dead(&removed)
+                    && self.descends(&state, &removed)
+                    && !self.was_removed_since(&removal.member.0, &state)?;
+            }
+            if let Some(Action::Invite(invite)) = self.base.intents.action_mut(key) {
+                invite.replaces = replaces;
             }
         }
         self.intents.repeat(|intent| intent.provisional_in() == Some(state));
+        Ok(())
     }
 
     /// The log has gone on to `head`. Removals on other branches cannot win any more, and hold messages again from now on. Other intents
-    /// wait for the entry that says so, since it also says which removals are owed first.
-    pub(super) fn decide_intents(&mut self, head: StateId) {
+    /// wait for the entry that says so, since it also says which removals are owed first. So does a removal that its own branch has undone,
+    /// because in the log it would withdraw the new invitation.
+    pub(super) fn decide_intents(&mut self, head: StateId) -> Result<(), Error> {
         self.intents.confirm_branch(head);
         let lost = self.intents.keys(|intent| {
             intent.action.removes().is_some()
                 && intent.provisional_in().is_some_and(|state| !self.descends(&state, &head))
         });
-        self.intents.repeat(|intent| lost.contains(&intent.key()));
+        let undone = self.undone_removals(&lost, &head)?;
+        self.intents.repeat(|intent| lost.contains(&intent.key()) && !undone.contains(&intent.key()));
+        Ok(())
     }
 
     /// Members of a lost branch may hold this client's keys.
@@ -121,23 +146,43 @@ impl BranchWork<'_> {
         }
     }
 
-    /// A commit leads from `before` to `next`, on whichever branch: cancels the invitations that would undo its removals. Only a commit
-    /// `for_the_log` with public handshakes can make owed ones.
-    pub(super) fn cancel_adds(&mut self, before: &Roster, next: &MlsGroup, for_the_log: bool) {
+    /// A commit with these `flags` leads from `before` to `next`, on whichever branch: cancels the invitations that would undo its removals.
+    /// Without the flag, only a commit `for_the_log` with public handshakes can make owed ones.
+    pub(super) fn cancel_adds(
+        &mut self,
+        before: &Roster,
+        next: &MlsGroup,
+        flags: Flags,
+        for_the_log: bool,
+    ) -> Result<(), Error> {
+        let after = Roster::of(next);
+        let (before, after) = (before.ids(), after.ids());
+        let Some(departed) = Departed::between(&before, &after) else { return Ok(()) };
         let is_public = next.configuration().wire_format_policy() == wire_format(false);
-        let cause = if for_the_log && is_public { Cause::PossiblyOwed } else { Cause::Commit };
-        if let Some(departed) = Departed::between(&before.ids(), &Roster::of(next).ids()) {
-            self.intents.depart(&departed, cause, false);
-        }
+        // A gateway names only the removals that are still owed when this client reads the mark.
+        let listed = backlogs::members(self.db, &self.group)?;
+        let is_owed = |member: &&[u8]| {
+            listed.get(*member) == Some(&true) || self.fork.owed.iter().any(|owed| owed.member.0 == *member)
+        };
+        let cause = if flags.has(Flags::REPEATS_REMOVALS) {
+            Cause::Owed
+        } else if for_the_log && is_public && before.difference(&after).any(is_owed) {
+            Cause::PossiblyOwed
+        } else {
+            Cause::Commit
+        };
+        self.intents.depart(&departed, cause, false);
+        Ok(())
     }
 
     /// The log has gone from the state `before` to `head`: ends the stored removals that this has made.
     pub(super) fn complete_removals(&mut self, before: StateId, head: StateId) -> Result<(), Error> {
-        if self.intents.open().any(|intent| matches!(intent.action, Action::Remove(_)))
+        if self.intents.open().any(|intent| matches!(intent.action, Action::Remove(_) | Action::Invite(_)))
             && let (Some(before), Some(after)) = (self.roster(Some(before))?, self.roster(Some(head))?)
             && let Some(departed) = Departed::between(&before.ids(), &after.ids())
         {
             self.intents.complete_removals(&departed);
+            self.intents.stop_replacing(&departed);
         }
         Ok(())
     }

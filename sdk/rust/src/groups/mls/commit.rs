@@ -70,7 +70,7 @@ fn staged<'a>(
     let saves_path = !plan.rest.update && has_committed && is_large(mls);
     let has_tree = !plan.has_tree_apart(mls);
     let extensions = plan.judge(mls, left_out)?;
-    mls.set_aad(plan.authenticated_data(mls));
+    mls.set_aad(plan.flags(mls).encode());
     plan.propose(mls.commit_builder(), extensions)
         .map_err(|e| failed(&e))?
         .force_self_update(!saves_path)

@@ -56,6 +56,8 @@ pub(crate) struct Faults {
     pub(crate) expired: bool,
     /// The gateway is of a version without `Listen` and `ClaimKeyPackages`.
     pub(crate) old_gateway: bool,
+    /// Without this, the gateway seems not to know `ListGoneMembers`.
+    pub(crate) lists_gone_members: bool,
     /// How long after its call the first event of `Listen` and `WatchWelcomes` arrives.
     pub(crate) stream_delay: Duration,
     /// How long each log entry takes to arrive on `Listen`.
@@ -313,6 +315,16 @@ impl Transport for FaultyTransport {
             }
             None => self.new_call(self.gateway().new_group_id(request)),
         }
+    }
+
+    fn list_gone_members(
+        &self,
+        request: pb::ListGoneMembersRequest,
+    ) -> Call<'_, pb::ListGoneMembersResponse> {
+        if !self.faults().lists_gone_members {
+            return ready(Err(Status::unimplemented("no list").into())).boxed();
+        }
+        self.call(self.gateway().list_gone_members(request))
     }
 
     fn list_own_groups(&self, _: pb::ListOwnGroupsRequest) -> Call<'_, pb::ListOwnGroupsResponse> {
