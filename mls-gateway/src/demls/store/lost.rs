@@ -17,6 +17,7 @@ use super::{DEPARTED, GroupRows, LOST, StoreError, prefix, stamps::change_of};
 const WITHDRAWN: u8 = 1;
 const NEW_DEVICE: u8 = 2;
 const CAME_ON_BRANCH: u8 = 4;
+const REMOVED_ALONE: u8 = 8;
 
 /// The last addition of a client on a branch that has lost.
 pub(crate) struct Lost {
@@ -24,6 +25,8 @@ pub(crate) struct Lost {
     pub addition: LostAddition,
     /// Its person came into the group on that branch, so another addition has to be repeated first.
     pub came_on_branch: bool,
+    /// The branch has removed this device again and kept its person. The log never shows that removal.
+    pub stays_out: bool,
 }
 
 /// The epoch after a person's latest departure, or 0.
@@ -59,14 +62,17 @@ impl GroupRows {
         let (commit, inviter) = rest.split_first_chunk().ok_or_else(damaged)?;
         let Some(Recorded::Dead(dead)) = self.recorded(&EntryId(*commit))? else { return Err(damaged()) };
         let (departed, is_new_device) = (self.departed(&client.person())?, flags & NEW_DEVICE != 0);
+        let has_departed = departed.withdraws(dead.anchor_epoch, is_new_device);
         let addition = LostAddition {
             inviter: ClientId::new(inviter.to_vec()).map_err(|_| damaged())?,
             inviter_key: None,
             invitee: client.clone(),
             is_new_device,
-            is_withdrawn: flags & WITHDRAWN != 0 || departed.withdraws(dead.anchor_epoch, is_new_device),
+            is_withdrawn: flags & WITHDRAWN != 0 || has_departed,
         };
-        Ok(Some(Lost { commit: EntryId(*commit), addition, came_on_branch: flags & CAME_ON_BRANCH != 0 }))
+        let (came_on_branch, stays_out) =
+            (flags & CAME_ON_BRANCH != 0, flags & REMOVED_ALONE != 0 && !has_departed);
+        Ok(Some(Lost { commit: EntryId(*commit), addition, came_on_branch, stays_out }))
     }
 
     /// Notes what the next entry does. `facts` are its own as they came, and `bodies` the entries that it names.
@@ -80,7 +86,7 @@ impl GroupRows {
         let (mut rows, change) = (BTreeMap::new(), change_of(facts));
         // An owed removal only repeats what a branch did, and that may have added the member again.
         if !change.is_empty() && self.fork()?.owed.is_empty() {
-            self.withdraw(&change, &mut rows)?;
+            self.withdraw(&change, false, &mut rows)?;
             self.put_departures(batch, entry, &change)?;
         }
         for (body, wire) in entry.bodies.iter().zip(bodies) {
@@ -91,7 +97,7 @@ impl GroupRows {
             // A commit for an owed removal can lose too.
             if !matches!(&body.content, Content::Commit(of) if Flags::of(&of.message).has(Flags::REPEATS_REMOVALS))
             {
-                self.withdraw(&change, &mut rows)?;
+                self.withdraw(&change, true, &mut rows)?;
             }
             let (Content::Commit(commit), Some(Recorded::Dead(dead))) =
                 (&body.content, forks.recorded.get(&id))
@@ -142,13 +148,23 @@ impl GroupRows {
     }
 
     /// Withdraws the additions of the clients that a change takes out. `rows` are those that the batch is going to write.
-    fn withdraw(&self, change: &Change, rows: &mut BTreeMap<Vec<u8>, Vec<u8>>) -> Result<(), StoreError> {
+    fn withdraw(
+        &self,
+        change: &Change,
+        is_lost: bool,
+        rows: &mut BTreeMap<Vec<u8>, Vec<u8>>,
+    ) -> Result<(), StoreError> {
         let marked = change.marked.values().filter(|of| of.stamp.mark != Some(Mark::Superseded));
         for of in change.removed.values().flatten().chain(marked) {
             let key = self.key_of(LOST, &of.client);
             let row = rows.remove(&key).map_or_else(|| self.store.get(&key), |row| Ok(Some(row)))?;
             if let Some(mut row) = row {
-                row.iter_mut().take(1).for_each(|flags| *flags |= WITHDRAWN);
+                let is_alone = is_lost
+                    && of.stamp.mark == Some(Mark::Removed)
+                    && !change.departed.contains_key(&of.client.person());
+                row.iter_mut()
+                    .take(1)
+                    .for_each(|flags| *flags |= WITHDRAWN | (REMOVED_ALONE * u8::from(is_alone)));
                 rows.insert(key, row);
             }
         }

@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use group_log::{StateId, person::person_of};
 
-use super::{Action, Cause, Departed, Key, Origin, Removal, State, StoredIntent, withdraws};
+use super::{Action, Cause, Departed, Key, Origin, Removal, State, StoredIntent, Target, withdraws};
 use crate::{
     error::Error,
     limits::MAX_INTENT_MEMBERS,
-    model::{Committed, RoleChange},
+    model::{Committed, MemberId, RoleChange},
 };
 
 /// The intents of one group, or of the account, ordered by their keys.
@@ -200,6 +200,19 @@ impl Queue {
         };
         let made = self.keys(is_made);
         self.end(&made, &Ok(Committed::NothingToDo));
+    }
+
+    /// Replaces an invitation by one for each of these devices, in the same call.
+    pub(crate) fn narrow_invitation(&mut self, key: Key, devices: Vec<MemberId>) {
+        let Some(row) = self.rows.iter().find(|row| row.key() == key).cloned() else { return };
+        let Action::Invite(invite) = &row.action else { return };
+        for device in devices {
+            let at = self.rows.partition_point(|other| other.id <= row.id);
+            let (part, action) =
+                (self.rows[at - 1].part + 1, Action::invite(Target::Device(device), invite.replaces));
+            self.rows.insert(at, StoredIntent { part, action, ..row.clone() });
+        }
+        self.end(&[key], &Ok(Committed::NothingToDo));
     }
 
     /// The log has removed the leaves that repeated invitations were to replace. Any later leaf of the invitee is somebody else's repetition.

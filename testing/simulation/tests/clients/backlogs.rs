@@ -31,7 +31,7 @@ enum Exit {
     Remove,
 }
 
-fn add_thin_line(service: &Service) {
+pub(crate) fn add_thin_line(service: &Service) {
     let quality = Quality { round_trip: Duration::from_millis(600), kbits: 64 };
     service.world.wire().add_line([GATEWAYS + SITES as Party].into(), quality);
 }
@@ -43,7 +43,7 @@ async fn cut(service: &Service, component: &[u8; SITES]) {
 }
 
 /// Delays what follows it by 20 seconds on the line.
-async fn send_ballast(group: &Group) {
+pub(crate) async fn send_ballast(group: &Group) {
     (0..5).for_each(|_| _ = group.queue(vec![0; 32_000], true).unwrap());
     group.flush().await.unwrap();
 }
@@ -84,7 +84,7 @@ async fn write_aboard(service: &Service, private_handshakes: bool) -> (Vec<Membe
 }
 
 /// The line returns, and the log gets the site's handshakes.
-async fn heal_until_reported(service: &Service, id: &GroupId) {
+pub(crate) async fn heal_until_reported(service: &Service, id: &GroupId) {
     let before = service.log(id).len();
     service.world.wire().mend_all();
     let is_handshake =
@@ -307,11 +307,12 @@ fn a_member_who_is_removed_and_invited_again_on_a_losing_branch_keeps_the_later_
 /// Bob is removed and invited again aboard. Then he leaves there, or else is removed ashore.
 async fn end_a_second_membership(service: &Service, leaves: bool) {
     let (members, id) = write_aboard(service, false).await;
-    let [ann, _, dee, bob] = &handles(&members, &id)[..] else { panic!() };
+    let [ann, cid, dee, bob] = &handles(&members, &id)[..] else { panic!() };
     dee.remove(&["bob"]).await.unwrap();
     bob.sync().await.unwrap();
     dee.invite(&["bob"]).await.unwrap();
     finish(&members[3], &id).await;
+    say(bob, "back").await;
     if leaves {
         bob.leave().await.unwrap();
         dee.sync().await.unwrap();
@@ -321,9 +322,14 @@ async fn end_a_second_membership(service: &Service, leaves: bool) {
         ann.remove(&["bob"]).await.unwrap();
     }
     heal_until_reported(service, &id).await;
+    finish(&members[0], &id).await;
     service.stable(&id).await;
     heal(service, &id, &members).await;
     assert_eq!(members[0].group(&id).unwrap().members.len(), 3);
+    let expected = if leaves { [&WRITTEN_ABOARD[..], &["back"]].concat() } else { UNDONE.to_vec() };
+    for group in [ann, cid, dee] {
+        assert_eq!(texts(group), expected);
+    }
 }
 
 #[test]

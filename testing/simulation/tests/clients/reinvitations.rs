@@ -4,12 +4,15 @@
 
 use std::time::Duration;
 
-use mls_client::{GroupId, Notice, Options};
+use mls_client::{GroupId, Notice, Options, Transport};
 use tokio::time::sleep;
 
 use crate::{
+    backlogs::{add_thin_line, heal_until_reported, send_ballast},
     branches::story::{finish, heal, story_with},
     support::{Member, Service, impatient, simulate_with_a_site, texts},
+    timeline_rules::say,
+    timelines::{handles, items},
 };
 
 /// Ann and Cid are ashore, and the others aboard. Dee invites Bob again.
@@ -30,7 +33,7 @@ impl<'s> Story<'s> {
     /// Ends with the line still cut. Bob leaves if he is the `remover` himself.
     async fn begin(service: &'s Service, remover: usize, private_handshakes: bool) -> Self {
         let (members, id) = story_with(service, &NAMES, Options { private_handshakes, ..impatient() }).await;
-        members.iter().for_each(|member| member.transport.faults().lists_gone_members = true);
+        members.iter().for_each(|member| member.transport.faults().knows_devices = true);
         let story = Story { service, members, id };
         story.cut().await;
         if remover == BOB {
@@ -69,6 +72,14 @@ impl<'s> Story<'s> {
         let running = self.members[member].start();
         sleep(Duration::from_secs(20)).await;
         running.stop().await;
+    }
+
+    /// The member learns that the branch has lost before the log has that branch.
+    async fn visit_ashore(&self, member: usize) {
+        self.members[member].transport.faults().lose_uploads = true;
+        self.members[member].move_to(ANN);
+        self.finish(&[member]).await;
+        self.members[member].transport.faults().lose_uploads = false;
     }
 
     async fn remove_bob(&self, by: usize) {
@@ -122,12 +133,8 @@ async fn repeat_without_the_inviter(story: &Story<'_>) {
     story.assert_bob_is_back().await;
 }
 
-/// The remover learns that the branch has lost before the log has that branch.
 async fn repeat_after_a_visit_ashore(story: &Story<'_>) {
-    story.members[EVE].transport.faults().lose_uploads = true;
-    story.members[EVE].move_to(ANN);
-    story.finish(&[EVE]).await;
-    story.members[EVE].transport.faults().lose_uploads = false;
+    story.visit_ashore(EVE).await;
     story.reconnect().await;
     story.assert_bob_is_back().await;
 }
@@ -175,6 +182,72 @@ async fn remove_on_a_second_branch(story: &Story<'_>) {
     story.reconnect().await;
     story.run(CID).await;
     story.assert_bob_stays_out().await;
+}
+
+/// Bob has two devices, and is new to the group or was removed aboard. Dee invites him, and Eve then removes the second device.
+async fn remove_one_device(service: &Service, is_new: bool, visitors: &[usize], first: usize) {
+    const SPARE: usize = BOB + 1;
+    let names = ["ann", "cid", "dee", "eve", "bob;device=phone", "bob;device=spare"];
+    let (mut members, id) =
+        story_with(service, &names[..if is_new { BOB } else { names.len() }], impatient()).await;
+    for name in &names[members.len()..] {
+        members.push(service.open(name, DEE, impatient()));
+        members.last().unwrap().publish_key_packages().await.unwrap();
+    }
+    members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+    let story = Story { service, members, id };
+    let (members, id) = (&story.members, &story.id);
+    let [ann, cid, dee, _, phone, spare] = &handles(members, id)[..] else { panic!() };
+    // The site copies the accounts of its residents.
+    sleep(Duration::from_secs(10)).await;
+    add_thin_line(service);
+    story.cut().await;
+    send_ballast(dee).await;
+    if !is_new {
+        dee.remove(&["bob"]).await.unwrap();
+        story.finish(&[BOB]).await;
+    }
+    dee.invite(&["bob"]).await.unwrap();
+    story.finish(&[BOB]).await;
+    say(phone, "aboard").await;
+    story.finish(&[EVE]).await;
+    members[EVE].remove(id, &[members[SPARE].id().clone()]).await.unwrap();
+    ann.update().await.unwrap();
+
+    for visitor in visitors {
+        story.visit_ashore(*visitor).await;
+    }
+    heal_until_reported(service, id).await;
+    story.run(first).await;
+    story.reconnect().await;
+    story.run(first).await;
+    assert!(members[first].group(id).unwrap().members.contains(&names[BOB].into()));
+    story.settle().await;
+    assert!(members[SPARE].rejoin(id).await.is_err());
+    assert!(members[SPARE].transport.gateway().get_group_info(id.to_bytes()).await.is_err());
+    let has = |device: usize| members[ANN].group(id).unwrap().members.contains(&names[device].into());
+    assert_eq!((has(BOB), has(SPARE)), (true, false));
+    let shows = |group, text| items(group).iter().any(|item| item.text == text);
+    assert_eq!([shows(cid, "aboard"), shows(phone, "after"), shows(spare, "after")], [true, true, false]);
+
+    ann.invite(&["bob"]).await.unwrap();
+    story.finish(&[SPARE]).await;
+    members[SPARE].send(id, "invited again").await.unwrap();
+}
+
+#[test]
+fn the_inviter_does_not_bring_back_a_device_that_was_removed_after_a_second_invitation() {
+    simulate_with_a_site(async |service| remove_one_device(service, false, &[], DEE).await);
+}
+
+#[test]
+fn nobody_else_brings_back_a_device_that_was_removed_after_a_second_invitation() {
+    simulate_with_a_site(async |service| remove_one_device(service, false, &[DEE, EVE], CID).await);
+}
+
+#[test]
+fn the_inviter_does_not_bring_back_a_device_that_was_removed_after_a_first_invitation() {
+    simulate_with_a_site(async |service| remove_one_device(service, true, &[], DEE).await);
 }
 
 macro_rules! stories {

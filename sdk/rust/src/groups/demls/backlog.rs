@@ -155,7 +155,7 @@ impl BranchWork<'_> {
             return Ok(());
         }
         // A gateway names only the removals that are still owed when this client reads the mark, and all members must decide alike.
-        let mut owed = Vec::new();
+        let (mut owed, mut again) = (Vec::new(), Vec::new());
         for removal in self.removals_in(commit.id) {
             let stands = |head: &MlsGroup| match removal.is_leave {
                 true => {
@@ -166,11 +166,22 @@ impl BranchWork<'_> {
             if self.look_if_held(&head, stands)? == Some(true)
                 && !self.was_removed_since(&removal.member.0, &commit.parent)?
             {
-                owed.push(removal);
+                let first = backlogs::lost_commit(self.db, &self.group, &removal.member.0)?;
+                match first.is_some_and(|first| self.descends(&commit.parent, &first)) {
+                    false => owed.push(removal),
+                    // The first removal's list may have replaced that of this proposal, so all messages since then keep counting.
+                    true if removal.is_leave => {}
+                    true => again.push(removal),
+                }
             }
         }
         self.replace_lists(&owed, &commit.lists, &commit.parent, seq)?;
-        for removal in owed {
+        // The branch has added these devices again, and their removal leaves alone the person's other devices there.
+        for removal in &again {
+            backlogs::forget(self.db, &self.group, &removal.member.0)?;
+            self.keep_lists(&commit.lists, &commit.parent, seq, |sender| sender == removal.member.0)?;
+        }
+        for removal in owed.into_iter().chain(again) {
             backlogs::note_owed(self.db, &self.group, seq, &removal.member.0, &commit.id)?;
         }
         // Its author may repeat the ban only after the backlog has arrived.

@@ -123,13 +123,15 @@ impl BranchWork<'_> {
             let made = self.fork.removals.iter().filter(|removal| {
                 target.covers(&removal.member.0) && self.descends(&commit, &StateId(removal.commit))
             });
-            let counts = |of: &Addition| {
-                self.descends(&StateId(of.commit), &commit)
-                    && roster.contains(&of.invitee)
-                    && self.stands(&state, of)
-            };
-            made.map(|removal| self.additions_after(removal).any(counts)).reduce(|one, other| one && other)
-                == Some(true)
+            let counts =
+                |of: &&Addition| self.descends(&StateId(of.commit), &commit) && roster.contains(&of.invitee);
+            let undoing: Option<Vec<_>> =
+                made.map(|removal| self.additions_after(removal).filter(counts).last()).collect();
+            // A device that has been removed again since has a removal of its own to repeat.
+            undoing.is_some_and(|all| {
+                all.iter().any(|of| self.stands(&state, of))
+                    && all.iter().all(|of| self.stands(&state, of) || self.removal_after(of).is_some())
+            })
         };
         Ok(self.intents.keys(|intent| match (&intent.action, intent.provisional_in()) {
             (Action::Remove(target), Some(commit)) => {
@@ -153,10 +155,10 @@ impl BranchWork<'_> {
         may_repeat(state, &NoAccounts, &lost) == Ok(true)
     }
 
-    /// Whether every device that this client's lost commit has added for `target` was removed later on that branch, or elsewhere by somebody
-    /// else. The queue cannot tell that from the repetition of a removal that came before the invitation.
-    pub(super) fn is_invitation_withdrawn(&self, commit: StateId, target: &Target) -> bool {
-        let is_withdrawn = |addition: &Addition| {
+    /// If a removal has ended some of the additions that this client's lost commit has made for `target`: the devices of the others. That is a
+    /// removal later on that branch, or elsewhere by somebody else. The queue cannot tell it from the repetition of an earlier one.
+    pub(super) fn remaining_invitees(&self, commit: StateId, target: &Target) -> Option<Vec<MemberId>> {
+        let is_withdrawn = |addition: &&Addition| {
             self.removals_after(addition).any(|removal| {
                 removal.member.0 == addition.invitee.member
                     && (removal.by.0 != addition.by.member
@@ -168,22 +170,26 @@ impl BranchWork<'_> {
             .additions
             .iter()
             .filter(|of| of.commit == commit.0 && target.covers(&of.invitee.member));
-        added.map(is_withdrawn).reduce(|one, other| one && other) == Some(true)
+        let (withdrawn, remaining): (Vec<_>, Vec<_>) = added.partition(is_withdrawn);
+        (!withdrawn.is_empty())
+            .then(|| remaining.iter().map(|of| MemberId(of.invitee.member.clone())).collect())
     }
 
     fn removal_after<'w>(&'w self, addition: &'w Addition) -> Option<&'w Removal> {
         self.removals_after(addition).next()
     }
 
-    /// The removals that end an addition: of the same client later on its branch, or of any device of its person anywhere else.
+    /// The removals that end an addition: of the same client later on its branch, or of any device of its person anywhere else. If the client
+    /// was a member before, a removal of its person would name it too.
     fn removals_after<'w>(&'w self, addition: &'w Addition) -> impl Iterator<Item = &'w Removal> {
         let (added, invitee) = (StateId(addition.commit), &addition.invitee.member);
+        let is_second = self.follows_removal(addition);
         self.fork.removals.iter().filter(move |removal| {
             let removed = StateId(removal.commit);
             person_of(&removal.member.0) == person_of(invitee)
                 && !removal.was_owed
                 && !self.descends(&added, &removed)
-                && (removal.member.0 == *invitee || !self.descends(&removed, &added))
+                && (removal.member.0 == *invitee || !(is_second || self.descends(&removed, &added)))
         })
     }
 

@@ -96,14 +96,10 @@ impl BranchWork<'_> {
     pub(super) fn repeat_lost(&mut self, state: StateId, is_late: bool) -> Result<(), Error> {
         let lost = self.intents.keys(|intent| intent.provisional_in() == Some(state));
         // Late messages are encrypted again, and may have been written while the member was out.
-        let mut needless =
-            if is_late { Vec::new() } else { self.undone_removals(&lost, &self.record.state_id())? };
-        needless.extend(self.intents.keys(|intent| {
-            intent.provisional_in() == Some(state)
-                && matches!(&intent.action, Action::Invite(invite) if self.is_invitation_withdrawn(state, &invite.target))
-        }));
-        needless.sort_unstable();
-        self.intents.complete(&needless, &Committed::NothingToDo, None);
+        if !is_late {
+            let undone = self.undone_removals(&lost, &self.record.state_id())?;
+            self.intents.complete(&undone, &Committed::NothingToDo, None);
+        }
         for key in lost {
             let Some(Action::Invite(invite)) = self.base.intents.action_mut(key).cloned() else { continue };
             // A member that the branch had removed before gets a new leaf, whether or not that removal is made again first.
@@ -117,6 +113,9 @@ impl BranchWork<'_> {
             }
             if let Some(Action::Invite(invite)) = self.base.intents.action_mut(key) {
                 invite.replaces = replaces;
+            }
+            if let Some(devices) = self.remaining_invitees(state, &invite.target) {
+                self.intents.narrow_invitation(key, devices);
             }
         }
         self.intents.repeat(|intent| intent.provisional_in() == Some(state));

@@ -56,8 +56,8 @@ pub(crate) struct Faults {
     pub(crate) expired: bool,
     /// The gateway is of a version without `Listen` and `ClaimKeyPackages`.
     pub(crate) old_gateway: bool,
-    /// Without this, the gateway seems not to know `ListGoneMembers`.
-    pub(crate) lists_gone_members: bool,
+    /// Without this, the gateway seems not to know `ListDevices` and `ListGoneMembers`.
+    pub(crate) knows_devices: bool,
     /// How long after its call the first event of `Listen` and `WatchWelcomes` arrives.
     pub(crate) stream_delay: Duration,
     /// How long each log entry takes to arrive on `Listen`.
@@ -238,6 +238,13 @@ impl FaultyTransport {
         self.call(call)
     }
 
+    fn device_call<'a, T: Send + 'a>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
+        if !self.faults().knows_devices {
+            return ready(Err(Status::unimplemented("no devices").into())).boxed();
+        }
+        self.call(call)
+    }
+
     fn delayed<'a, T: Send + 'static>(&self, call: Call<'a, CallStream<T>>) -> Call<'a, CallStream<T>> {
         match self.faults().stream_delay {
             Duration::ZERO => call,
@@ -298,6 +305,8 @@ impl Transport for FaultyTransport {
         call set_policy(pb::SetPolicyRequest) -> Accepted;
         call claim_key_package(pb::ClaimKeyPackageRequest) -> pb::ClaimKeyPackageResponse;
         call send_transient(pb::SendTransientRequest) -> pb::SendTransientResponse;
+        device_call list_devices(pb::ListDevicesRequest) -> pb::ListDevicesResponse;
+        device_call list_gone_members(pb::ListGoneMembersRequest) -> pb::ListGoneMembersResponse;
         new_call get_time(pb::GetTimeRequest) -> pb::GetTimeResponse;
         new_call claim_key_packages(pb::ClaimKeyPackagesRequest) -> pb::ClaimKeyPackagesResponse;
     }
@@ -315,16 +324,6 @@ impl Transport for FaultyTransport {
             }
             None => self.new_call(self.gateway().new_group_id(request)),
         }
-    }
-
-    fn list_gone_members(
-        &self,
-        request: pb::ListGoneMembersRequest,
-    ) -> Call<'_, pb::ListGoneMembersResponse> {
-        if !self.faults().lists_gone_members {
-            return ready(Err(Status::unimplemented("no list").into())).boxed();
-        }
-        self.call(self.gateway().list_gone_members(request))
     }
 
     fn list_own_groups(&self, _: pb::ListOwnGroupsRequest) -> Call<'_, pb::ListOwnGroupsResponse> {
