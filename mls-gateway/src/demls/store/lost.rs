@@ -171,3 +171,31 @@ impl GroupRows {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use group_log::GroupId;
+    use service_kit::rng::Randomness;
+
+    use super::{super::Store, *};
+
+    #[test]
+    fn a_departure_stored_by_an_older_gateway_still_withdraws_an_addition() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let store = Arc::new(Store::open(dir.path(), &Randomness::from_seed(1)).unwrap());
+        let rows = GroupRows::new(store, GroupId::new(vec![1]).unwrap());
+        let bob = ClientId::new(&b"bob"[..]).unwrap();
+        for (row, by_anchor_epoch) in [
+            ("0000000000000005", [true, true, false]),
+            ("00000000000000050000000000000005", [true, true, false]),
+            // Only a proposal to leave.
+            ("00000000000000050000000000000000", [true, false, false]),
+        ] {
+            rows.store.put(&rows.key_of(DEPARTED, &bob), &hex::decode(row).unwrap()).unwrap();
+            let departed = rows.departed(&bob).unwrap();
+            assert_eq!([3, 4, 5].map(|epoch| departed.withdraws(epoch, false)), by_anchor_epoch, "{row}");
+        }
+    }
+}
