@@ -168,7 +168,8 @@ impl Files {
                 None => self.delivery.cluster.region.clone(),
             };
             slot.charge(size)?;
-            self.upload(record, region, &mut body, head.uri.query() == Some("renew")).await
+            // `URLSearchParams` writes the second form.
+            self.upload(record, region, &mut body, matches!(head.uri.query(), Some("renew" | "renew="))).await
         };
         let uploaded = uploading.await;
         if uploaded.is_err() && head.version < Version::HTTP_2 && !head.headers.contains_key(header::EXPECT) {

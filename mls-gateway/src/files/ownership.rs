@@ -40,8 +40,19 @@ impl Files {
         match (own?, other) {
             (State::Stored(record), _) | (_, Ok(Ok(State::Stored((_, record))))) => Ok(Some(record)),
             (State::Deleted, _) | (_, Ok(Ok(State::Deleted))) => Err(Refusal::deleted()),
-            (State::Crossing, _) | (_, Ok(Ok(State::Crossing))) => Err(Refusal::pending()),
+            (State::Crossing, _) | (_, Ok(Ok(State::Crossing))) => {
+                self.renew_in_regions(hash, upload).await.map(Some).ok_or_else(Refusal::renewal_pending)
+            }
             _ => Ok(None),
+        }
+    }
+
+    /// For a site that has the file from another person. `None` unless a region answers in time that it has the file.
+    async fn renew_in_regions(&self, hash: &Hash, upload: Purpose<'_>) -> Option<Record> {
+        let site = self.site.as_ref().filter(|site| site.has_uplink())?;
+        match timeout(RENEWAL_WAIT, site.in_renewals_turn(self.search_cluster(hash, upload))).await {
+            Ok(Ok(State::Stored((_, record)))) => Some(record),
+            _ => None,
         }
     }
 

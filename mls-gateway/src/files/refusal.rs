@@ -83,6 +83,11 @@ impl Refusal {
             .retry_after(2)
     }
 
+    pub(super) fn renewal_pending() -> Self {
+        let message = "this site has another person's upload of the file, and no region has confirmed the renewal; try again later";
+        Self::new(503, "PENDING", message).retry_after(2)
+    }
+
     pub(super) fn unavailable(cause: impl Display) -> Self {
         Self::new(
             503,

@@ -1,4 +1,6 @@
 //! A person can renew an upload of their own, or repeat it after it has expired. A post that has waited for long needs that.
+//!
+//! Invariant: a renewal succeeds at a site only if the site has recorded it for that person, or a region has answered it.
 
 use super::{
     Files,
@@ -43,8 +45,8 @@ impl Files {
         if let Some(renewed) = self.renew_stored(store, renewal).await? {
             return Ok(renewed);
         }
-        // Only the region knows whether this person has an upload there, and a site sends a file for one person at a time.
-        if store.unsent.lock().contains(&upload.hash) {
+        // A site keeps a file for one person. Only the regions know whether this one has an upload too.
+        if store.is_site {
             return Ok(State::Crossing);
         }
         // It has stopped counting against the quota, so it cannot simply continue.

@@ -27,7 +27,8 @@ impl Files {
             store.drop_if_damaged(&record.hash, Check::Content).await?;
         }
         let renewal = is_renewal.then_some(Renewal { upload: record, region: Some(&region) });
-        let known = self.known(&record.hash, Purpose::Upload { before_ms: None, renewal }).await?;
+        let purpose = Purpose::Upload { before_ms: None, renewal };
+        let known = self.known(&record.hash, purpose).await?;
         if is_renewal && record.size == 0 {
             return known.map(|_| false).ok_or_else(Refusal::not_found);
         }
@@ -42,11 +43,12 @@ impl Files {
         let spooled = body.spool(&record.hash, store.spool()).await?;
         record.stored_ms = store.clock.now_ms();
         let adding = store.add(&record, spooled, room);
-        match &self.site {
-            Some(site) => site.queue(&record, region, adding).await?,
-            None => _ = adding.await?,
+        let Some(site) = &self.site else { return adding.await.map(|_| true) };
+        if site.queue(&record, region.clone(), adding).await? {
+            return Ok(true);
         }
-        Ok(true)
+        // The file has arrived while the body was read, so this upload is answered as if it began now.
+        self.known(&record.hash, purpose).await?.map(|_| false).ok_or_else(Refusal::interrupted)
     }
 
     /// Streams an upload to another gateway, without writing it to this one's disk.

@@ -36,6 +36,7 @@ pub(super) struct Site {
     wanted: Wanted,
     /// For the parts that other gateways send through this one.
     neighbours_pace: tokio::sync::Mutex<Pace>,
+    renewals_pace: tokio::sync::Mutex<Pace>,
 }
 
 impl Site {
@@ -44,6 +45,7 @@ impl Site {
             outgoing: Outgoing::load(&store)?,
             wanted: Wanted::load(&store)?,
             neighbours_pace: Pace::new().into(),
+            renewals_pace: Pace::new().into(),
             store,
             registry,
         })
@@ -63,6 +65,13 @@ impl Site {
 
     pub(super) async fn neighbours_turn(&self) {
         self.neighbours_pace.lock().await.turn(self).await;
+    }
+
+    /// Anybody can ask for a renewal, so they cross one at a time, and after the messages.
+    pub(super) async fn in_renewals_turn<T>(&self, request: impl Future<Output = T>) -> T {
+        let mut pace = self.renewals_pace.lock().await;
+        pace.turn(self).await;
+        request.await
     }
 
     /// Never returns.

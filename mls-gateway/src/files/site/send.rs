@@ -73,6 +73,8 @@ struct Progress {
 pub(super) struct Outgoing {
     files: Mutex<BTreeMap<Queued, Progress>>,
     added: Notify,
+    /// By the first byte of a hash, held while an upload is stored and queued.
+    accepting: Vec<tokio::sync::Mutex<()>>,
 }
 
 impl Outgoing {
@@ -83,6 +85,7 @@ impl Outgoing {
         Ok(Self {
             files: Mutex::new(files.into_iter().map(|file| (file, Progress::default())).collect()),
             added: Notify::new(),
+            accepting: (0..256).map(|_| Default::default()).collect(),
         })
     }
 
@@ -107,10 +110,8 @@ impl Outgoing {
         self.added.notify_waiters();
     }
 
-    /// Whether the same file is queued only under another name, as after two uploads at once.
-    fn has_other_entry(&self, file: &Queued) -> bool {
-        let files = self.files.lock();
-        !files.contains_key(file) && files.keys().any(|other| other.hash == file.hash)
+    fn has_entry_for(&self, hash: &Hash) -> bool {
+        self.files.lock().keys().any(|file| file.hash == *hash)
     }
 
     fn update(&self, file: &Queued, change: impl FnOnce(&mut Progress)) {
@@ -135,26 +136,28 @@ fn unreadable(error: io::Error) -> Refusal {
 
 impl Site {
     /// Queues the file that `adding` stores. The queue is written first, so that no crash leaves a file that is never sent.
+    /// Returns `false` if the site has the file already.
     pub(in crate::files) async fn queue(
         &self,
         record: &Record,
         region: String,
         adding: impl Future<Output = Result<bool, Refusal>>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<bool, Refusal> {
         let file = Queued::new(record, region);
+        let _accepting = self.outgoing.accepting[usize::from(file.hash[0])].lock().await;
+        if matches!(self.store.state(&file.hash).await?, State::Stored(_)) {
+            return Ok(false);
+        }
         // An old copy would cross with its own owner and time.
         self.store.delete_uploads(&file.hash, |copy| !self.store.unsent.lock().contains(&copy.hash)).await?;
         self.store.local.mark(&file.key()).await?;
         self.store.unsent.lock().insert(file.hash);
         // Even after a failure the store may have the file. If not, its entry is dropped when its turn comes.
         let added = adding.await;
-        if matches!(added, Ok(false)) && self.outgoing.has_other_entry(&file) {
-            return Ok(self.store.local.delete(&file.key()).await?);
-        }
         // Again, because an earlier entry of the same file may have ended meanwhile.
         self.store.unsent.lock().insert(file.hash);
         self.outgoing.push(file);
-        added.map(drop)
+        added
     }
 
     /// Queues a copy again, for the region to renew its file. The bytes cross only if that has expired, so the copy stays until then.
@@ -230,7 +233,7 @@ impl Site {
         // If this fails, the region answers after the next start that it has the file.
         _ = self.store.local.delete(&file.key()).await;
         if self.outgoing.files.lock().remove(file).is_some() {
-            if !self.outgoing.has_other_entry(file) {
+            if !self.outgoing.has_entry_for(&file.hash) {
                 self.store.unsent.lock().remove(&file.hash);
             }
             self.store.ledger.note_freed(file.owner);

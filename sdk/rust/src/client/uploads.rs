@@ -212,6 +212,8 @@ impl Client {
             for (file, answer) in some.iter().zip(answers) {
                 match answer.as_ref().map_err(CallError::store_cause) {
                     Ok(()) => self.confirm(group, &file.hash),
+                    // A site has the file from another person, as when it is forwarded. This device has no bytes to keep for later.
+                    Err(Some("PENDING")) if file.size == 0 => self.confirm(group, &file.hash),
                     // An older gateway takes the request for an empty file.
                     Err(Some("HASH_MISMATCH"))
                         if file.done_ms.is_some_and(|at| at.abs_diff(now_ms()) < UNCONFIRMED_MS) =>

@@ -1,6 +1,7 @@
 //! The gateways' attachment stores, and the posts that use them.
 
 mod damage;
+mod owners;
 mod posts;
 mod renewal;
 mod site;

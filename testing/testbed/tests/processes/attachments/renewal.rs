@@ -1,9 +1,5 @@
 //! A post never leaves with a file that has expired, and nobody but its owner keeps a file alive.
 
-use std::convert::Infallible;
-
-use http_body_util::StreamBody;
-use hyper::body::Frame;
 use links::{Cut, Quality};
 use mls_client::app::{ErrorReason, GroupStatus, NewFile, Post};
 use testbed::ship::{Line, SATELLITE, Ship, ShipOptions};
@@ -81,16 +77,24 @@ async fn a_post_that_a_site_had_accepted_is_retried_only_while_its_file_exists()
     let bob = ship.cluster.clients().app("bob", site.address()).await.unwrap();
     let (hers, his) = with_bob(&ann, &bob, GroupKind::Demls).await;
     let item = |post: &str| his.item(post).unwrap().unwrap();
+    let attachments = vec![ann.attachment_store().upload(b"file", "", "", |_, _| {}).await.unwrap()];
+    until("the site's copy", async || {
+        bob.attachment_store().download(&attachments[0], |_, _| {}).await.is_ok()
+    })
+    .await;
     his.send("aboard").await.unwrap();
     until("an empty backlog", async || ship.backlog().await.unwrap() == 0).await;
     ship.line.cut(Cut::Reset).unwrap();
     hers.remove(&["bob"]).await.unwrap();
     let file = || vec![NewFile::new("file", "", "")];
-    let posts @ [kept, gone] =
-        &[his.post_files("", file()).await.unwrap(), his.post_files("", file()).await.unwrap()];
+    let posts @ [kept, gone, forwarded] = &[
+        his.post_files("", file()).await.unwrap(),
+        his.post_files("", file()).await.unwrap(),
+        his.post(Post { attachments, ..Post::default() }).await.unwrap(),
+    ];
     his.flush().await.unwrap();
     ship.line.up(Quality::default()).unwrap();
-    until("both to fail", async || posts.iter().all(|post| item(post).failure.is_some())).await;
+    until("all to fail", async || posts.iter().all(|post| item(post).failure.is_some())).await;
     until_sent(site).await;
     for gateway in [ashore, site] {
         fs::remove_file(gateway.data_dir().join("attachments/files").join(&item(gone).attachments[0].hash))
@@ -105,6 +109,12 @@ async fn a_post_that_a_site_had_accepted_is_retried_only_while_its_file_exists()
     until("the second post", async || hers.item(kept).unwrap().is_some()).await;
     assert_eq!(item(gone).failure.unwrap().reason, ErrorReason::AttachmentUnavailable);
     assert!(hers.item(gone).unwrap().is_none());
+
+    // The site cannot renew Ann's file for him now, but it has the file.
+    ship.line.cut(Cut::Reset).unwrap();
+    his.retry(forwarded).await.unwrap();
+    his.flush().await.unwrap();
+    assert!(item(forwarded).failure.is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,7 +138,7 @@ async fn a_post_that_never_left_is_retried_with_a_forwarded_file_of_which_the_si
 }
 
 /// A ship whose line was cut after these files of Ann had crossed from its first gateway.
-async fn ship_with_copies(flags_aboard: &[&str], files: &[File]) -> Ship {
+pub(super) async fn ship_with_copies(flags_aboard: &[&str], files: &[File]) -> Ship {
     let ship = Ship::prepare(ShipOptions { nodes: 1, gateways_aboard: 2, ..ShipOptions::default() }).unwrap();
     for gateway in ship.cluster.gateways() {
         gateway.service().add_args(["--attachment-retain-seconds=20".to_owned()]);
@@ -172,29 +182,6 @@ async fn a_file_that_has_expired_ashore_crosses_again_for_its_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_renewal_is_refused_until_another_persons_upload_has_left_the_sites_queue() {
-    let ship = ship_with_copies(&[], &[]).await;
-    let at = |gateway: &Gateway, person| Caller::new(&ship.cluster, gateway, person).unwrap();
-    let (site, file) = (&ship.aboard(0), File::random(5000));
-    assert_eq!(at(&ship.ashore(), "ann").put(&file).await, Ok(201));
-    assert_eq!(at(site, "eve").put(&file).await, Ok(201));
-    let [ann, neighbour] = [0, 1].map(|gateway| at(&ship.aboard(gateway), "ann"));
-    until_got(&neighbour, &file, Ok(())).await;
-    for (caller, has_body) in [(&ann, false), (&ann, true), (&neighbour, false), (&neighbour, true)] {
-        assert_eq!(caller.renew(&file, has_body).await, refused("503 PENDING"));
-    }
-    assert_eq!(at(site, "eve").renew(&file, false).await, Ok(204));
-
-    ship.line.up(Quality::default()).unwrap();
-    until_sent(site).await;
-    until("the region to renew it", async || {
-        ann.renew(&file, true).await.unwrap();
-        count(&ship.ashore(), "shared") == 1
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_full_site_renews_a_copy_in_place_and_within_the_quota() {
     let files @ [older, renewed] = &[(); 2].map(|()| File::random(300_000));
     let ship = ship_with_copies(&["store-bytes=600000", "person-bytes=300000"], files).await;
@@ -203,7 +190,7 @@ async fn a_full_site_renews_a_copy_in_place_and_within_the_quota() {
     renew_until_queued(&ann, renewed, site).await;
     assert_eq!(
         (ann.renew(older, false).await, eve.renew(older, false).await),
-        (refused("507 QUOTA"), Ok(204))
+        (refused("507 QUOTA"), refused("503 PENDING"))
     );
     assert_eq!((eve.get(older).await, eve.get(renewed).await), (Ok(()), Ok(())));
     assert_eq!((count(site, "files"), count(site, "outgoing")), (2, 1));
@@ -322,58 +309,4 @@ async fn an_upload_at_a_site_is_ignored_although_the_owner_has_since_brought_the
     ship.line.up(Quality::default()).unwrap();
     until_sent(&ship.aboard(0)).await;
     assert_eq!(at(&ship.ashore(), "bob").get(&file).await, refused("410 DELETED"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_expired_upload_is_released_once_and_can_be_repeated_beside_that_of_another_person() {
-    let gateway_args = ["retain-seconds=10", "store-bytes=250000", "person-bytes=250000"]
-        .map(|flag| format!("--attachment-{flag}"))
-        .into();
-    let cluster =
-        Cluster::prepare(ClusterOptions { nodes: 1, gateways: 2, gateway_args, ..ClusterOptions::default() })
-            .unwrap();
-    let [store, diskless] = &cluster.gateways()[..] else { panic!() };
-    store.service().add_args([format!("--data-dir={}", store.data_dir().display())]);
-    cluster.launch().await.unwrap();
-    let at = |gateway: &Gateway, person| Caller::new(&cluster, gateway, person).unwrap();
-    let (ann, eve, file) = (at(diskless, "ann"), at(store, "eve"), File::random(100_000));
-    until_got(&ann, &file, refused("404 NOT_FOUND")).await;
-
-    upload_both(store, &at(store, "ann"), &eve, &file).await;
-    until("Ann's upload to expire", async || {
-        assert_eq!(eve.renew(&file, false).await, Ok(204));
-        count(store, "expired") == 1
-    })
-    .await;
-
-    for _ in 0..3 {
-        assert_eq!(ann.renew(&file, false).await, refused("404 NOT_FOUND"));
-    }
-    assert_eq!(at(store, "bob").put(&File::random(200_000)).await, refused("507 STORE_FULL"));
-    assert_eq!((ann.renew(&file, true).await, ann.renew(&file, false).await), (Ok(201), Ok(204)));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn both_owners_can_repeat_uploads_that_have_expired_together() {
-    let cluster = prepare(&["retain-seconds=5"]);
-    cluster.launch().await.unwrap();
-    let (store, file) = (&cluster.gateways()[0], File::random(1000));
-    let [ann, eve] = ["ann", "eve"].map(|person| Caller::new(&cluster, store, person).unwrap());
-    upload_both(store, &ann, &eve, &file).await;
-    until("the file to expire", async || count(store, "owners") == 0).await;
-    assert_eq!((ann.renew(&file, true).await, eve.renew(&file, true).await), (Ok(201), Ok(201)));
-}
-
-/// Eve's upload begins first and ends last, so both count, and the header names Ann.
-async fn upload_both(store: &Gateway, ann: &Caller, eve: &Caller, file: &File) {
-    let (send, frames) = futures::channel::mpsc::unbounded::<Result<_, Infallible>>();
-    let body = tonic::body::Body::new(StreamBody::new(frames));
-    let uploads = tokio::join!(eve.put_body(&file.hash, file.data.len(), body), async {
-        until("Eve's upload", async || count(store, "spool") == 1).await;
-        let stored = ann.put(file).await;
-        send.unbounded_send(Ok(Frame::data(file.data.clone()))).unwrap();
-        drop(send);
-        stored
-    });
-    assert_eq!(uploads, (Ok(201), Ok(201)));
 }
