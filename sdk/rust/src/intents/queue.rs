@@ -215,8 +215,16 @@ impl Queue {
         self.end(&[key], &Ok(Committed::NothingToDo));
     }
 
-    /// The log has removed the leaves that repeated invitations were to replace. Any later leaf of the invitee is somebody else's repetition.
-    pub(crate) fn stop_replacing(&mut self, departed: &Departed<'_>) {
+    /// Adapts the invitations that wait to be repeated to a removal in the log.
+    pub(crate) fn revise_repeated_invitations(&mut self, departed: &Departed<'_>) {
+        // Somebody else has added the person, so the invitation would only bring back the removed device.
+        let made = self.keys(|row| {
+            row.is_repeat
+                && row.state == State::Queued
+                && matches!(&row.action, Action::Invite(invite) if !invite.replaces && departed.is_part_of(&invite.target))
+        });
+        self.end(&made, &Ok(Committed::NothingToDo));
+        // The leaves to replace are gone. Any later leaf of the invitee is somebody else's repetition.
         for row in self.rows.iter_mut().filter(|row| row.is_repeat) {
             if let Action::Invite(invite) = &mut row.action
                 && departed.completes(&invite.target)

@@ -32,6 +32,11 @@ impl<'a> Departed<'a> {
         self.clients.contains(id) || self.people.contains(person_of(id))
     }
 
+    /// Whether the target is a person who has lost some devices and keeps others.
+    pub(super) fn is_part_of(&self, target: &Target) -> bool {
+        self.clients.iter().any(|client| target.covers(client)) && !self.completes(target)
+    }
+
     /// Whether nothing of the target is left in the group.
     pub(super) fn completes(&self, target: &Target) -> bool {
         match target {

@@ -132,6 +132,20 @@ pub(crate) fn members(db: &Connection, group: &GroupId) -> Result<BTreeMap<Vec<u
         .collect::<Result<_, _>>()?)
 }
 
+/// Empties a device's list and replaces its [`lost_commit`]. A removal that is owed stays so.
+pub(crate) fn clear(
+    db: &Connection,
+    group: &GroupId,
+    member: &[u8],
+    lost_commit: Option<EntryId>,
+) -> Result<(), StoreError> {
+    db.execute(
+        "UPDATE backlogs SET ids = x'', lost_commit = ?3 WHERE group_id = ?1 AND member = ?2",
+        params![group.as_bytes(), member, lost_commit.map(|commit| commit.0)],
+    )?;
+    Ok(())
+}
+
 pub(crate) fn forget(db: &Connection, group: &GroupId, member: &[u8]) -> Result<(), StoreError> {
     db.execute(
         "DELETE FROM backlogs WHERE group_id = ?1 AND member = ?2",

@@ -116,7 +116,7 @@ pub(crate) struct Removal {
     pub(crate) member: MemberId,
     /// That commit or a later one has added the member again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_undone: bool,
+    pub(crate) is_undone: bool,
     /// It only repeats the removal of a lost branch.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_owed: bool,

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use mls_client::{GroupId, Notice, Options, Transport};
+use mls_client::{GroupId, Notice, Options, Transport, app::Group};
 use tokio::time::sleep;
 
 use crate::{
     backlogs::{add_thin_line, heal_until_reported, send_ballast},
     branches::story::{finish, heal, story_with},
-    support::{Member, Service, impatient, simulate_with_a_site, texts},
+    support::{Member, QUIET, Service, impatient, simulate_with_a_site, texts},
     timeline_rules::say,
     timelines::{handles, items},
 };
@@ -22,6 +22,7 @@ const CID: usize = 1;
 const DEE: usize = 2;
 const EVE: usize = 3;
 const BOB: usize = 4;
+const SPARE: usize = 5;
 
 struct Story<'s> {
     service: &'s Service,
@@ -47,6 +48,25 @@ impl<'s> Story<'s> {
         story.invite_bob(DEE).await;
         story.finish(&[BOB, EVE]).await;
         story.members[ANN].update(&story.id).await.unwrap();
+        story
+    }
+
+    /// Bob has two devices, which are members unless he `is_new`. Ends with a thin line that is cut.
+    async fn with_two_devices(service: &'s Service, is_new: bool) -> Self {
+        let names = ["ann", "cid", "dee", "eve", "bob;device=phone", "bob;device=spare"];
+        let (mut members, id) =
+            story_with(service, &names[..if is_new { BOB } else { names.len() }], impatient()).await;
+        for name in &names[members.len()..] {
+            members.push(service.open(name, DEE, impatient()));
+            members.last().unwrap().publish_key_packages().await.unwrap();
+        }
+        members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+        let story = Story { service, members, id };
+        // The site copies the accounts of its residents.
+        sleep(Duration::from_secs(10)).await;
+        add_thin_line(service);
+        story.cut().await;
+        send_ballast(&handles(&story.members, &story.id)[DEE]).await;
         story
     }
 
@@ -83,7 +103,11 @@ impl<'s> Story<'s> {
     }
 
     async fn remove_bob(&self, by: usize) {
-        self.members[by].remove(&self.id, &[self.members[BOB].id().clone()]).await.unwrap();
+        self.remove(by, BOB).await;
+    }
+
+    async fn remove(&self, by: usize, device: usize) {
+        self.members[by].remove(&self.id, &[self.members[device].id().clone()]).await.unwrap();
     }
 
     async fn invite_bob(&self, by: usize) {
@@ -91,7 +115,15 @@ impl<'s> Story<'s> {
     }
 
     fn has_bob(&self, seen_by: usize) -> bool {
-        self.members[seen_by].group(&self.id).unwrap().members.contains(&b"bob".to_vec())
+        self.has(seen_by, BOB)
+    }
+
+    fn has(&self, seen_by: usize, device: usize) -> bool {
+        self.members[seen_by]
+            .group(&self.id)
+            .unwrap()
+            .members
+            .contains(&self.members[device].id().as_bytes().to_vec())
     }
 
     /// Everybody catches up, runs and writes, which would also make any removal that is still due.
@@ -186,23 +218,9 @@ async fn remove_on_a_second_branch(story: &Story<'_>) {
 
 /// Bob has two devices, and is new to the group or was removed aboard. Dee invites him, and Eve then removes the second device.
 async fn remove_one_device(service: &Service, is_new: bool, visitors: &[usize], first: usize) {
-    const SPARE: usize = BOB + 1;
-    let names = ["ann", "cid", "dee", "eve", "bob;device=phone", "bob;device=spare"];
-    let (mut members, id) =
-        story_with(service, &names[..if is_new { BOB } else { names.len() }], impatient()).await;
-    for name in &names[members.len()..] {
-        members.push(service.open(name, DEE, impatient()));
-        members.last().unwrap().publish_key_packages().await.unwrap();
-    }
-    members.iter().for_each(|member| member.transport.faults().knows_devices = true);
-    let story = Story { service, members, id };
+    let story = Story::with_two_devices(service, is_new).await;
     let (members, id) = (&story.members, &story.id);
     let [ann, cid, dee, _, phone, spare] = &handles(members, id)[..] else { panic!() };
-    // The site copies the accounts of its residents.
-    sleep(Duration::from_secs(10)).await;
-    add_thin_line(service);
-    story.cut().await;
-    send_ballast(dee).await;
     if !is_new {
         dee.remove(&["bob"]).await.unwrap();
         story.finish(&[BOB]).await;
@@ -221,13 +239,11 @@ async fn remove_one_device(service: &Service, is_new: bool, visitors: &[usize], 
     story.run(first).await;
     story.reconnect().await;
     story.run(first).await;
-    assert!(members[first].group(id).unwrap().members.contains(&names[BOB].into()));
+    assert!(story.has_bob(first));
     story.settle().await;
     assert!(members[SPARE].rejoin(id).await.is_err());
     assert!(members[SPARE].transport.gateway().get_group_info(id.to_bytes()).await.is_err());
-    let has = |device: usize| members[ANN].group(id).unwrap().members.contains(&names[device].into());
-    assert_eq!((has(BOB), has(SPARE)), (true, false));
-    let shows = |group, text| items(group).iter().any(|item| item.text == text);
+    assert_eq!((story.has(ANN, BOB), story.has(ANN, SPARE)), (true, false));
     assert_eq!([shows(cid, "aboard"), shows(phone, "after"), shows(spare, "after")], [true, true, false]);
 
     ann.invite(&["bob"]).await.unwrap();
@@ -248,6 +264,125 @@ fn nobody_else_brings_back_a_device_that_was_removed_after_a_second_invitation()
 #[test]
 fn the_inviter_does_not_bring_back_a_device_that_was_removed_after_a_first_invitation() {
     simulate_with_a_site(async |service| remove_one_device(service, true, &[], DEE).await);
+}
+
+fn shows(group: &Group, text: &str) -> bool {
+    items(group).iter().any(|item| item.text == text)
+}
+
+#[test]
+fn posts_count_if_a_persons_devices_were_removed_one_by_one_and_invited_again() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, cid, dee, _, phone, spare] = &handles(&story.members, &story.id)[..] else { panic!() };
+        story.remove(EVE, SPARE).await;
+        story.finish(&[BOB]).await;
+        say(phone, "before").await;
+        story.finish(&[EVE]).await;
+        story.remove_bob(EVE).await;
+        story.finish(&[BOB, SPARE, DEE]).await;
+        dee.invite(&["bob"]).await.unwrap();
+        story.finish(&[BOB, SPARE]).await;
+        say(phone, "phone").await;
+        say(spare, "spare").await;
+        ann.update().await.unwrap();
+        heal_until_reported(service, &story.id).await;
+        story.run(CID).await;
+        story.reconnect().await;
+        story.settle().await;
+        assert_eq!(["before", "phone", "spare"].map(|text| shows(cid, text)), [true; 3]);
+        assert!(shows(phone, "after") && shows(spare, "after"));
+    });
+}
+
+#[test]
+fn a_member_who_has_left_and_returns_does_not_remove_their_other_device_again() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, _, dee, _, phone, spare] = &handles(&story.members, &story.id)[..] else { panic!() };
+        phone.leave().await.unwrap();
+        story.finish(&[DEE]).await;
+        dee.update().await.unwrap();
+        story.finish(&[BOB, SPARE]).await;
+        dee.invite(&["bob"]).await.unwrap();
+        story.finish(&[BOB, SPARE]).await;
+        say(phone, "back").await;
+        assert!(story.has(BOB, SPARE));
+        ann.update().await.unwrap();
+        story.reconnect().await;
+        story.settle().await;
+        assert!(shows(phone, "after") && shows(spare, "after"));
+    });
+}
+
+#[test]
+fn a_returning_member_does_not_bring_back_an_invitee_who_was_removed_meanwhile() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, true).await;
+        let [ann, _, dee, eve, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+        eve.invite(&["bob"]).await.unwrap();
+        story.finish(&[DEE]).await;
+        dee.remove(&["eve"]).await.unwrap();
+        dee.remove(&["bob"]).await.unwrap();
+        dee.invite(&["eve"]).await.unwrap();
+        story.finish(&[EVE]).await;
+        say(eve, "back").await;
+        assert!(!story.has_bob(EVE));
+        ann.update().await.unwrap();
+        story.reconnect().await;
+        story.settle().await;
+        assert!(!story.has_bob(ANN));
+    });
+}
+
+#[test]
+fn an_inviter_who_was_away_does_not_bring_back_a_device_that_the_log_has_removed() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, true).await;
+        let [ann, _, dee, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+        dee.invite(&["bob"]).await.unwrap();
+        ann.update().await.unwrap();
+        story.reconnect().await;
+        story.run(CID).await;
+        assert!(story.has(CID, SPARE));
+        story.remove(CID, SPARE).await;
+        story.settle().await;
+        assert_eq!((story.has(ANN, BOB), story.has(ANN, SPARE)), (true, false));
+    });
+}
+
+#[test]
+fn repeating_the_return_of_one_device_leaves_the_other_in_place() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, _, dee, _, phone, spare] = &handles(&story.members, &story.id)[..] else { panic!() };
+        let joined = || story.members[BOB].group(&story.id).unwrap().joined_epoch;
+        let before = joined();
+        story.remove(EVE, SPARE).await;
+        story.finish(&[DEE]).await;
+        dee.invite(&["bob"]).await.unwrap();
+        ann.update().await.unwrap();
+        story.reconnect().await;
+        story.settle().await;
+        assert!(shows(phone, "after") && shows(spare, "after"));
+        assert_eq!(joined(), before);
+    });
+}
+
+#[test]
+fn a_welcome_is_kept_until_the_member_can_read_the_removal_before_it() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = story_with(service, &NAMES, impatient()).await;
+        let story = Story { service, members, id };
+        let bob = &story.members[BOB];
+        story.remove_bob(ANN).await;
+        story.invite_bob(ANN).await;
+        service.stable(&story.id).await;
+        bob.transport.faults().far.logs.push(story.id.to_bytes());
+        _ = bob.join_waiting(QUIET).await;
+        bob.transport.faults().far.logs.clear();
+        story.assert_bob_is_back().await;
+    });
 }
 
 macro_rules! stories {

@@ -164,7 +164,16 @@ impl GroupDriver<'_> {
         if record.status == Status::Active {
             // Reads the log first, because this client may have been removed and added again, or the log may
             // have been replaced.
-            let read = self.catch_up(0).await;
+            let mut read = self.catch_up(0).await;
+            // A site's copy can lag behind the inbox, and the Welcome is gone once it is acknowledged.
+            if read.is_ok()
+                && welcome.seq > 0
+                && !was_used
+                && record.may_branch()
+                && self.record()?.only_way_in().is_none()
+            {
+                read = self.catch_up(welcome.seq).await;
+            }
             is_past &= !read.as_ref().is_err_and(Error::is_out_of_place);
             if !self.needs_welcome(read)? {
                 let leaves = match welcome.seq {

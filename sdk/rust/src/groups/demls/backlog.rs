@@ -209,8 +209,12 @@ impl BranchWork<'_> {
             return Ok(());
         }
         for member in backlogs::members(self.db, &self.group)?.keys() {
-            if removals.iter().any(|removal| ends_list(removal, member)) {
-                backlogs::forget(self.db, &self.group, member)?;
+            if let Some(removal) = removals.iter().find(|removal| ends_list(removal, member)) {
+                // A branch that has removed a person's devices one by one can still add them again.
+                let first = backlogs::lost_commit(self.db, &self.group, member)?;
+                let lost =
+                    first.filter(|first| self.descends(made_in, first)).map(|_| EntryId(removal.commit));
+                backlogs::clear(self.db, &self.group, member, lost)?;
             }
         }
         self.keep_lists(lists, made_in, seq, |sender| {

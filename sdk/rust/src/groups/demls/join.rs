@@ -1,5 +1,7 @@
 //! Joining: by a Welcome, or by an external commit to the newest GroupInfo.
 
+use std::collections::BTreeSet;
+
 use group_log::StateId;
 use openmls::prelude::{KeyPackageBundle, LeafNodeParameters, Welcome};
 use openmls_rust_crypto::RustCrypto;
@@ -20,6 +22,8 @@ use crate::{
         join_config,
         provider::Provider,
     },
+    intents::{Action, Target},
+    model::{Committed, Roster},
     store::{
         BranchWelcome, GroupRecord, Position, Resolution, Status,
         branch_entries::{self, KnownEntry},
@@ -46,7 +50,7 @@ pub(crate) fn join_welcome<'a>(
     invitation.check(joined.mls())?;
     let (state, epoch, at) = (invitation.state, invitation.epoch, invitation.position());
     let provisional = invitation.seq == 0;
-    let old = old.map(|old| old.leave_for(&invitation)).transpose()?;
+    let old = old.map(|old| old.leave_for(&invitation, &Roster::of(joined.mls()))).transpose()?;
     let mut work = match old {
         // What it read on the branch that has lost stays readable until the log says `Stable`.
         Some(mut old) if old.record.status == Status::Waiting => {
@@ -106,8 +110,13 @@ pub(crate) fn join_welcome<'a>(
 }
 
 impl BranchWork<'_> {
-    fn leave_for(mut self, invitation: &Invitation) -> Result<Self, Error> {
+    fn leave_for(mut self, invitation: &Invitation, members: &Roster) -> Result<Self, Error> {
         if let Some(from) = self.fork.current().filter(|_| invitation.leaves_branch) {
+            // This client could not read the additions since its removal, but the Welcome shows their result.
+            let (line, members) = (BTreeSet::from_iter(self.line(&invitation.state)), members.ids());
+            for removal in self.fork.removals.iter_mut().filter(|of| line.contains(&StateId(of.commit))) {
+                removal.is_undone |= members.contains(&removal.member.0[..]);
+            }
             self.note_removals_left_behind(&from);
             self.resolve(Resolution::SetAside);
             self.stand(None)?;
@@ -115,6 +124,23 @@ impl BranchWork<'_> {
             self.events.extend((invitation.seq > 0).then_some(EventKind::WentBack { from, to: None }));
         }
         Ok(self)
+    }
+
+    /// After a Welcome of the branch that had removed this client: ends the intents whose repetition could reverse what the branch has done since.
+    /// If the branch loses, the other members repeat its additions.
+    pub(crate) fn end_overtaken_intents(&mut self) -> Result<(), Error> {
+        let (current, members) = (self.active()?, self.look(Roster::of)?);
+        let is_member = |target: &Target| members.keys().any(|key| target.covers(&key.member));
+        let overtaken = self.intents.keys(|intent| {
+            intent.provisional_in().is_some_and(|state| self.descends(&current, &state))
+                && match &intent.action {
+                    Action::Remove(target) => is_member(target),
+                    Action::Invite(_) => true,
+                    _ => false,
+                }
+        });
+        self.intents.complete(&overtaken, &Committed::NothingToDo, None);
+        Ok(())
     }
 
     /// Whether `state` lies on a branch beyond a commit that has removed this client.

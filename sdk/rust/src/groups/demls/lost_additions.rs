@@ -157,6 +157,7 @@ impl BranchWork<'_> {
 
     /// If a removal has ended some of the additions that this client's lost commit has made for `target`: the devices of the others. That is a
     /// removal later on that branch, or elsewhere by somebody else. The queue cannot tell it from the repetition of an earlier one.
+    /// The same if the commit has only brought back a removed device, because the person's other devices need no new leaves.
     pub(super) fn remaining_invitees(&self, commit: StateId, target: &Target) -> Option<Vec<MemberId>> {
         let is_withdrawn = |addition: &&Addition| {
             self.removals_after(addition).any(|removal| {
@@ -171,7 +172,7 @@ impl BranchWork<'_> {
             .iter()
             .filter(|of| of.commit == commit.0 && target.covers(&of.invitee.member));
         let (withdrawn, remaining): (Vec<_>, Vec<_>) = added.partition(is_withdrawn);
-        (!withdrawn.is_empty())
+        (!withdrawn.is_empty() || remaining.iter().any(|of| of.is_new_device && self.follows_removal(of)))
             .then(|| remaining.iter().map(|of| MemberId(of.invitee.member.clone())).collect())
     }
 

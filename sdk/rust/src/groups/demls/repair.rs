@@ -109,7 +109,10 @@ impl BranchWork<'_> {
                 let removed = StateId(removal.commit);
                 replaces |= self.is_dead(&removed)
                     && self.descends(&state, &removed)
-                    && !self.was_removed_since(&removal.member.0, &state)?;
+                    && !self.was_removed_since(&removal.member.0, &state)?
+                    && self
+                        .roster(Some(self.record.state_id()))?
+                        .is_none_or(|head| head.ids().contains(&removal.member.0[..]));
             }
             if let Some(Action::Invite(invite)) = self.base.intents.action_mut(key) {
                 invite.replaces = replaces;
@@ -181,7 +184,7 @@ impl BranchWork<'_> {
             && let Some(departed) = Departed::between(&before.ids(), &after.ids())
         {
             self.intents.complete_removals(&departed);
-            self.intents.stop_replacing(&departed);
+            self.intents.revise_repeated_invitations(&departed);
         }
         Ok(())
     }

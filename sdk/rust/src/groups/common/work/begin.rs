@@ -98,7 +98,8 @@ impl<'a> Work<'a> {
     ) -> Result<(bool, Self), Error> {
         let (known, old_policy) = Work::last_known(db, crypto, &invitation.group)?;
         let known = known.filter(|_| !invitation.leaves_branch);
-        let is_new_stay = begin_stay(db, &invitation.group, invitation.leaves_branch && invitation.seq == 0)?;
+        let is_removed_on_branch = invitation.leaves_branch && invitation.seq == 0;
+        let is_new_stay = begin_stay(db, &invitation.group, is_removed_on_branch)?;
         let (seq, before) = (invitation.seq, namespace::values(db, IDENTITY)?);
         let joined_ms = invitation.entry.accepted_ms.unwrap_or_else(|| timeline::now_ms().unsigned_abs());
         let (inviter, shows_leaves) = (invitation.entry.author.clone(), invitation.entry.shows_leaves());
@@ -114,6 +115,9 @@ impl<'a> Work<'a> {
             (after, Work::Single(work))
         };
         work.load_intents(db)?;
+        if is_removed_on_branch && let Work::Branching(work) = &mut work {
+            work.end_overtaken_intents()?;
+        }
         work.intents.resync();
         (work.record.leaving, work.record.is_declined) = (false, false);
         if is_new_stay {
