@@ -50,7 +50,9 @@ impl Files {
     /// For a site that has the file from another person. `None` unless a region answers in time that it has the file.
     async fn renew_in_regions(&self, hash: &Hash, upload: Purpose<'_>) -> Option<Record> {
         let site = self.site.as_ref().filter(|site| site.has_uplink())?;
-        match timeout(RENEWAL_WAIT, site.in_renewals_turn(self.search_cluster(hash, upload))).await {
+        let Purpose::Upload { renewal: Some(renewal), .. } = upload else { return None };
+        let asking = site.in_renewals_turn(&renewal.upload.owner, self.search_cluster(hash, upload));
+        match timeout(RENEWAL_WAIT, asking).await {
             Ok(Ok(State::Stored((_, record)))) => Some(record),
             _ => None,
         }

@@ -8,6 +8,7 @@ mod send;
 
 use std::{io, sync::Arc, time::Duration};
 
+use group_log::account::Digest;
 use serde::Serialize;
 
 use self::{fetch::Wanted, pace::Pace, send::Outgoing};
@@ -37,6 +38,8 @@ pub(super) struct Site {
     /// For the parts that other gateways send through this one.
     neighbours_pace: tokio::sync::Mutex<Pace>,
     renewals_pace: tokio::sync::Mutex<Pace>,
+    /// By the first byte of a person's digest, so that each has one place in the queue for `renewals_pace`.
+    renewing: Vec<tokio::sync::Mutex<()>>,
 }
 
 impl Site {
@@ -46,6 +49,7 @@ impl Site {
             wanted: Wanted::load(&store)?,
             neighbours_pace: Pace::new().into(),
             renewals_pace: Pace::new().into(),
+            renewing: (0..256).map(|_| Default::default()).collect(),
             store,
             registry,
         })
@@ -68,7 +72,8 @@ impl Site {
     }
 
     /// Anybody can ask for a renewal, so they cross one at a time, and after the messages.
-    pub(super) async fn in_renewals_turn<T>(&self, request: impl Future<Output = T>) -> T {
+    pub(super) async fn in_renewals_turn<T>(&self, person: &Digest, request: impl Future<Output = T>) -> T {
+        let _renewing = self.renewing[usize::from(person[0])].lock().await;
         let mut pace = self.renewals_pace.lock().await;
         pace.turn(self).await;
         request.await

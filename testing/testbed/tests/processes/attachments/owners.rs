@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use links::{Cut, Quality};
-use testbed::ship::{Ship, ShipOptions};
+use testbed::ship::{SATELLITE, Ship, ShipOptions};
 
 use super::{renewal::ship_with_copies, *};
 
@@ -153,5 +153,22 @@ async fn an_upload_that_is_overtaken_at_a_site_is_answered_as_a_later_one() {
         let meanwhile = async { assert_eq!(first.put(&file).await, Ok(201)) };
         assert_eq!(upload_around(site, &ann, (&file, query), meanwhile).await, answer, "{query}");
         assert_eq!(count(site, "outgoing"), queued + 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn people_take_turns_with_the_renewals_that_a_site_passes_on() {
+    let ship = Ship::start(ShipOptions { nodes: 1, ..ShipOptions::default() }).await.unwrap();
+    let [ann, eve] =
+        ["ann", "eve"].map(|person| Caller::new(&ship.cluster, &ship.aboard(0), person).unwrap());
+    let file = File::random(5000);
+    Caller::new(&ship.cluster, &ship.ashore(), "bob").unwrap().put(&file).await.unwrap();
+    until_got(&ann, &file, Ok(())).await;
+    ship.line.up(SATELLITE).unwrap();
+    let flood = [(); 16].map(|()| Box::pin(eve.renew(&file, false)));
+    let (_, _, waiting) = futures::future::select_all(flood).await;
+    tokio::select! {
+        answer = ann.renew(&file, false) => assert_eq!(answer, Ok(204)),
+        _ = futures::future::join_all(waiting) => panic!("Ann has waited for all of Eve's renewals"),
     }
 }
