@@ -63,9 +63,9 @@ impl BranchWork<'_> {
             let (member, is_own) = (addition.invitee.member.clone(), addition.by.member == me.as_bytes());
             let (is_told, is_second) = (is_own && !addition.is_new_device, self.follows_removal(&addition));
             if let Some(removal) = self.removal_after(&addition) {
-                let is_news = !self.descends(&StateId(removal.commit), &StateId(addition.commit))
-                    && !(is_second && self.removals_after(&addition).all(|of| of.by.0 == me.as_bytes()));
-                self.notices.extend((is_told && is_news).then_some(Notice::InvitationWithdrawn { member }));
+                let is_known = self.descends(&StateId(removal.commit), &StateId(addition.commit))
+                    || (is_second && self.removals_after(&addition).all(|of| of.by.0 == me.as_bytes()));
+                self.notices.extend((is_told && !is_known).then_some(Notice::InvitationWithdrawn { member }));
             } else if head.contains(&addition.invitee) && !is_second {
                 self.notices.extend(is_told.then_some(Notice::InvitedTwice { member }));
             } else if self.fork.lost_additions.len() < MAX_LOST_ADDITIONS {
