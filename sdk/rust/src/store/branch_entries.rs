@@ -82,7 +82,7 @@ pub(crate) fn put(db: &Connection, group: &GroupId, node: &KnownEntry) -> Result
     let mut put = db.prepare_cached(
         "INSERT INTO branch_entries (group_id, id, parent, epoch, is_commit, is_own, processed, seq, dead)
          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)
-         ON CONFLICT (group_id, id) DO UPDATE SET
+         ON CONFLICT (group_id, id) DO UPDATE SET epoch = max(epoch, excluded.epoch),
              parent = excluded.parent, processed = excluded.processed, is_own = excluded.is_own, seq = excluded.seq, dead = excluded.dead",
     )?;
     put.execute(params![

@@ -55,6 +55,14 @@ fn durability(are_own_messages: bool) -> Durability {
     if are_own_messages { Durability::Deferred } else { Durability::Synced }
 }
 
+/// Where reading a gateway's branches begins.
+#[derive(Clone, Copy)]
+pub(super) enum Start {
+    /// After the last entry that it has delivered.
+    Cursor,
+    Fork,
+}
+
 /// The progress of one subscription.
 struct Progress {
     /// All entries from before the subscription were delivered.
@@ -274,14 +282,22 @@ impl GroupDriver<'_> {
 
     /// Processes the gateway's branches. Returns the group's mode, or `None` if the stream did not catch up.
     pub(super) async fn read_branches(&self) -> Result<Option<Mode>, Error> {
+        self.read_branches_from(Start::Cursor).await
+    }
+
+    pub(super) async fn read_branches_from(&self, start: Start) -> Result<Option<Mode>, Error> {
         if !self.follows() {
             return Ok(None);
         }
-        let mut progress = Progress::new(&self.record()?);
-        let mut stream = match self.subscribe().await {
+        let mut record = self.record()?;
+        if let (Start::Fork, Some(fork)) = (start, &mut record.fork) {
+            fork.delivered = None;
+        }
+        let (mut progress, request) = (Progress::new(&record), self.subscription(record)?);
+        let mut stream = match self.transport().subscribe(request).await {
             Ok(stream) => stream,
-            Err(Error::Call(error)) if error.is_temporary() => return Ok(None),
-            Err(error) => return Err(error),
+            Err(error) if error.is_temporary() => return Ok(None),
+            Err(error) => return Err(error.into()),
         };
         // After catching up, only events that have already arrived are processed.
         while let Some(first) = if progress.caught_up {

@@ -8,14 +8,14 @@ use futures::StreamExt;
 use group_log::{Accepted, ChainHash, GroupKind, Policy, StateId};
 use openmls::prelude::{RatchetTreeIn, tls_codec::Deserialize};
 
-use super::{GroupDriver, unseen_removal::Log};
+use super::{GroupDriver, follow::Start, unseen_removal::Log};
 use crate::{
     error::Error,
     event::EventKind,
     groups::common::{Invitation, wire, work::Work},
     intents::{Goal, Origin},
     limits::{FALLBACK_JOIN_TIMEOUT, WELCOME_WAIT},
-    model::{ExternalJoinReason, LeftReason, Roster},
+    model::{CallError, ExternalJoinReason, LeftReason, Roster},
     runtime::timeout,
     store::{GroupRecord, Position, Provenance, Status},
 };
@@ -208,7 +208,10 @@ impl GroupDriver<'_> {
     /// Whether a Welcome is of a branch that has removed this member before.
     async fn is_added_again(&self, welcome: &PendingWelcome) -> Result<bool, Error> {
         let Ok(state) = StateId::from_slice(&welcome.state_id) else { return Ok(false) };
-        self.read_branches().await?;
+        // The cursor may be past commits that the gateway withheld while this client was no member.
+        if self.read_branches_from(Start::Fork).await?.is_none() && self.follows() {
+            return Err(CallError::lost("the group's branches were not read to their end").into());
+        }
         self.with_branches(|work| Ok(work.is_after_removal(&state)))
     }
 

@@ -85,7 +85,9 @@ pub(crate) fn learn(
         }
         _ => return Ok(Learned::NotEntitled),
     };
-    let known = known.unwrap_or_else(|| made.node(me));
+    let new = made.node(me);
+    // An entry that arrived before its parent has too low an epoch.
+    let known = known.map(|known| KnownEntry { epoch: known.epoch.max(new.epoch), ..known }).unwrap_or(new);
     if taken == Taken::NotEntitled {
         work.put_node(known)?;
         return Ok(Learned::NotEntitled);
