@@ -184,18 +184,10 @@ impl Group {
                 let members = self.members(delivery, Freshness::ANY).await?;
                 let may_join = has_person(&members, client)
                     && self.due(delivery, None).await?.may_join(&members, client)
-                    && !self.was_removed_on_lost_branch(client)?;
+                    && !matches!(self, Self::Forkable(group) if group.stays_out(delivery, client)?);
                 if may_join { Ok(()) } else { Err(denied) }
             }
             required => required,
-        }
-    }
-
-    /// Such a device would take the repetition of its person's invitation for a new one, and join by itself.
-    fn was_removed_on_lost_branch(&self, device: &ClientId) -> Result<bool, GatewayError> {
-        match self {
-            Self::Ordered(_) => Ok(false),
-            Self::Forkable(group) => Ok(group.copy.rows.lost(device)?.is_some_and(|lost| lost.stays_out)),
         }
     }
 

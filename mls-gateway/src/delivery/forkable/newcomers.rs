@@ -177,6 +177,16 @@ impl Forkable {
         Ok(repeatable)
     }
 
+    /// Whether a removed device would take the repetition of its person's invitation for a new one, and join by itself.
+    pub(in crate::delivery) fn stays_out(
+        &self,
+        delivery: &Delivery,
+        device: &ClientId,
+    ) -> Result<bool, GatewayError> {
+        let generation = delivery.directory.locally(|accounts| accounts.generation(device));
+        Ok(self.copy.rows.stays_out(device, generation)?)
+    }
+
     /// Says more than `error` does, if a client is refused because the branch that it was added on has lost.
     pub(in crate::delivery) async fn explain(
         &self,
@@ -198,7 +208,11 @@ impl Forkable {
                 None => None,
                 Some(Fate::Withdrawn) => Some(LOST_WITHDRAWN),
                 // No external commit passes while a removal is owed.
-                Some(_) if self.copy.rows.fork()?.owed.is_empty() && may_join().await?.may_join => {
+                Some(_)
+                    if self.copy.rows.fork()?.owed.is_empty()
+                        && !self.stays_out(delivery, client)?
+                        && may_join().await?.may_join =>
+                {
                     Some(LOST_JOIN)
                 }
                 Some(_) => Some(LOST_WAIT),

@@ -17,7 +17,6 @@ use super::{DEPARTED, GroupRows, LOST, StoreError, prefix, stamps::change_of};
 const WITHDRAWN: u8 = 1;
 const NEW_DEVICE: u8 = 2;
 const CAME_ON_BRANCH: u8 = 4;
-const REMOVED_ALONE: u8 = 8;
 
 /// The last addition of a client on a branch that has lost.
 pub(crate) struct Lost {
@@ -25,12 +24,10 @@ pub(crate) struct Lost {
     pub addition: LostAddition,
     /// Its person came into the group on that branch, so another addition has to be repeated first.
     pub came_on_branch: bool,
-    /// The branch has removed this device again and kept its person. The log never shows that removal.
-    pub stays_out: bool,
 }
 
 /// The epoch after a person's latest departure, or 0.
-struct Departed {
+pub(super) struct Departed {
     /// Also by a proposal to leave.
     at_all: u64,
     by_commit: u64,
@@ -38,17 +35,17 @@ struct Departed {
 
 impl Departed {
     /// A branch that adds the person anew has itself ended the membership that they proposed to end where it forks.
-    fn withdraws(&self, anchor_epoch: u64, is_new_device: bool) -> bool {
+    pub(super) fn withdraws(&self, anchor_epoch: u64, is_new_device: bool) -> bool {
         self.by_commit > anchor_epoch || self.at_all > anchor_epoch.saturating_add(u64::from(!is_new_device))
     }
 }
 
 impl GroupRows {
-    fn key_of(&self, kind: u8, client: &ClientId) -> Vec<u8> {
+    pub(super) fn key_of(&self, kind: u8, client: &ClientId) -> Vec<u8> {
         [&prefix(kind, &self.group)[..], &digest(client.as_bytes())].concat()
     }
 
-    fn departed(&self, person: &ClientId) -> Result<Departed, StoreError> {
+    pub(super) fn departed(&self, person: &ClientId) -> Result<Departed, StoreError> {
         let row = self.store.get(&self.key_of(DEPARTED, person))?.unwrap_or_default();
         let epoch = |bytes: Option<&[u8; 8]>| bytes.copied().map_or(0, u64::from_be_bytes);
         // Older gateways wrote one number, which then stands for both.
@@ -62,17 +59,16 @@ impl GroupRows {
         let (commit, inviter) = rest.split_first_chunk().ok_or_else(damaged)?;
         let Some(Recorded::Dead(dead)) = self.recorded(&EntryId(*commit))? else { return Err(damaged()) };
         let (departed, is_new_device) = (self.departed(&client.person())?, flags & NEW_DEVICE != 0);
-        let has_departed = departed.withdraws(dead.anchor_epoch, is_new_device);
         let addition = LostAddition {
             inviter: ClientId::new(inviter.to_vec()).map_err(|_| damaged())?,
             inviter_key: None,
             invitee: client.clone(),
             is_new_device,
-            is_withdrawn: flags & WITHDRAWN != 0 || has_departed,
+            is_withdrawn: flags & WITHDRAWN != 0
+                || departed.withdraws(dead.anchor_epoch, is_new_device)
+                || self.removal(client)?.is_some_and(|of| of.is_concurrent_with(dead.anchor_epoch)),
         };
-        let (came_on_branch, stays_out) =
-            (flags & CAME_ON_BRANCH != 0, flags & REMOVED_ALONE != 0 && !has_departed);
-        Ok(Some(Lost { commit: EntryId(*commit), addition, came_on_branch, stays_out }))
+        Ok(Some(Lost { commit: EntryId(*commit), addition, came_on_branch: flags & CAME_ON_BRANCH != 0 }))
     }
 
     /// Notes what the next entry does. `facts` are its own as they came, and `bodies` the entries that it names.
@@ -86,9 +82,10 @@ impl GroupRows {
         let (mut rows, change) = (BTreeMap::new(), change_of(facts));
         // An owed removal only repeats what a branch did, and that may have added the member again.
         if !change.is_empty() && self.fork()?.owed.is_empty() {
-            self.withdraw(&change, false, &mut rows)?;
+            self.withdraw(&change, &mut rows)?;
             self.put_departures(batch, entry, &change)?;
         }
+        self.put_removals(batch, &change, entry.epoch)?;
         for (body, wire) in entry.bodies.iter().zip(bodies) {
             if body.content.kind() == EntryKind::Application {
                 continue;
@@ -97,13 +94,14 @@ impl GroupRows {
             // A commit for an owed removal can lose too.
             if !matches!(&body.content, Content::Commit(of) if Flags::of(&of.message).has(Flags::REPEATS_REMOVALS))
             {
-                self.withdraw(&change, true, &mut rows)?;
+                self.withdraw(&change, &mut rows)?;
             }
             let (Content::Commit(commit), Some(Recorded::Dead(dead))) =
                 (&body.content, forks.recorded.get(&id))
             else {
                 continue;
             };
+            self.put_lost_removals(&mut rows, &change, dead.anchor_epoch)?;
             let stamps: BTreeMap<_, _> = change.entered.values().map(|of| (&of.client, of.stamp)).collect();
             for client in commit.recipients.iter().map(|to| &to.client_id) {
                 let flags = stamps.get(client).map_or(0, |stamp| {
@@ -148,23 +146,13 @@ impl GroupRows {
     }
 
     /// Withdraws the additions of the clients that a change takes out. `rows` are those that the batch is going to write.
-    fn withdraw(
-        &self,
-        change: &Change,
-        is_lost: bool,
-        rows: &mut BTreeMap<Vec<u8>, Vec<u8>>,
-    ) -> Result<(), StoreError> {
+    fn withdraw(&self, change: &Change, rows: &mut BTreeMap<Vec<u8>, Vec<u8>>) -> Result<(), StoreError> {
         let marked = change.marked.values().filter(|of| of.stamp.mark != Some(Mark::Superseded));
         for of in change.removed.values().flatten().chain(marked) {
             let key = self.key_of(LOST, &of.client);
             let row = rows.remove(&key).map_or_else(|| self.store.get(&key), |row| Ok(Some(row)))?;
             if let Some(mut row) = row {
-                let is_alone = is_lost
-                    && of.stamp.mark == Some(Mark::Removed)
-                    && !change.departed.contains_key(&of.client.person());
-                row.iter_mut()
-                    .take(1)
-                    .for_each(|flags| *flags |= WITHDRAWN | (REMOVED_ALONE * u8::from(is_alone)));
+                row.iter_mut().take(1).for_each(|flags| *flags |= WITHDRAWN);
                 rows.insert(key, row);
             }
         }

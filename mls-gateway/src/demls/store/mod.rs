@@ -9,6 +9,7 @@ mod erasure;
 mod lost;
 mod provisional;
 mod queue;
+mod removed;
 mod salvage;
 mod stamps;
 mod synced;
@@ -442,7 +443,8 @@ const BRANCH_LEAVES: u8 = b'L';
 const STAMPS: u8 = b't';
 /// The last addition of a client on a branch that has lost, by the client's digest.
 const LOST: u8 = b'w';
-/// The epoch in which a person was last out of the group, by its digest, and then the same without proposals to leave.
+/// The epoch in which a person was last out of the group, by its digest, and then the same without proposals to leave. Longer keys
+/// are those of [`removed`] devices.
 const DEPARTED: u8 = b'd';
 /// The group was created at this site, and the cluster has not confirmed that.
 const PROVISIONAL: u8 = b'p';

@@ -2,15 +2,19 @@
 //!
 //! Invariant: the member ends up in the group unless there is another removal, whoever reads the log first. Nobody is told of a conflict.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use mls_client::{GroupId, Notice, Options, Transport, app::Group};
+use mls_client::{
+    GroupId, Notice, Options, Transport,
+    app::{Group, Invitations},
+};
 use tokio::time::sleep;
 
 use crate::{
     backlogs::{add_thin_line, heal_until_reported, send_ballast},
     branches::story::{finish, heal, story_with},
     support::{Member, QUIET, Service, impatient, simulate_with_a_site, texts},
+    timeline_rules::new_app,
     timeline_rules::say,
     timelines::{handles, items},
 };
@@ -366,6 +370,103 @@ fn repeating_the_return_of_one_device_leaves_the_other_in_place() {
         story.settle().await;
         assert!(shows(phone, "after") && shows(spare, "after"));
         assert_eq!(joined(), before);
+    });
+}
+
+#[test]
+fn a_running_member_returns_on_the_branch_despite_commits_that_it_was_not_shown() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, cid, dee, _, phone, _] = &handles(&story.members, &story.id)[..] else { panic!() };
+        let running = story.members[BOB].start();
+        let pause = || sleep(Duration::from_secs(10));
+        pause().await;
+        dee.remove(&["bob"]).await.unwrap();
+        for _ in 0..2 {
+            dee.update().await.unwrap();
+            say(dee, "between").await;
+        }
+        pause().await;
+        dee.invite(&["bob"]).await.unwrap();
+        say(dee, "welcome").await;
+        pause().await;
+        assert_eq!(["between", "welcome"].map(|text| shows(phone, text)), [false, true]);
+        say(phone, "back").await;
+        running.stop().await;
+        ann.update().await.unwrap();
+        story.reconnect().await;
+        story.settle().await;
+        assert!(shows(cid, "back") && shows(phone, "after"));
+    });
+}
+
+/// After the heal, Bob's `removed` device does not take the repeated invitation for a new one. A new device under its name joins.
+async fn assert_only_the_other_device_returns(story: &Story<'_>, removed: usize) {
+    story.reconnect().await;
+    story.settle().await;
+    let (device, other) = (&story.members[removed], BOB + SPARE - removed);
+    assert!(device.transport.gateway().get_group_info(story.id.to_bytes()).await.is_err());
+    story.finish(&[ANN]).await;
+    assert_eq!((story.has(ANN, other), story.has(ANN, removed)), (true, false));
+
+    let name = str::from_utf8(device.id().as_bytes()).unwrap();
+    let transport = Arc::new(story.service.transport(name, ANN).gateway().clone());
+    let reinstalled = new_app(story.service, name, Invitations::Accept, transport, 0);
+    reinstalled.start().await.unwrap();
+    reinstalled.join_own_groups().await.unwrap();
+    story.finish(&[ANN]).await;
+    assert!(story.has(ANN, removed));
+}
+
+#[test]
+fn a_device_that_was_removed_ashore_stays_out_when_its_person_returns() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let dee = &handles(&story.members, &story.id)[DEE];
+        dee.remove(&["bob"]).await.unwrap();
+        dee.invite(&["bob"]).await.unwrap();
+        story.finish(&[BOB, SPARE]).await;
+        story.remove(ANN, SPARE).await;
+        assert_only_the_other_device_returns(&story, SPARE).await;
+    });
+}
+
+#[test]
+fn a_device_that_was_removed_aboard_stays_out_when_the_other_one_returns() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, _, dee, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+        story.remove(DEE, SPARE).await;
+        dee.invite(&["bob"]).await.unwrap();
+        story.finish(&[BOB, SPARE, EVE]).await;
+        story.remove(EVE, BOB).await;
+        ann.update().await.unwrap();
+        assert_only_the_other_device_returns(&story, BOB).await;
+    });
+}
+
+#[test]
+fn a_device_that_only_a_branch_has_had_stays_out_and_its_name_can_be_used_again() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, true).await;
+        let [ann, _, dee, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+        dee.invite(&["bob"]).await.unwrap();
+        story.remove(DEE, SPARE).await;
+        ann.update().await.unwrap();
+        assert_only_the_other_device_returns(&story, SPARE).await;
+    });
+}
+
+#[test]
+fn a_removed_device_can_rejoin_on_request_if_its_person_has_stayed() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        story.remove(DEE, SPARE).await;
+        story.members[ANN].update(&story.id).await.unwrap();
+        story.reconnect().await;
+        story.settle().await;
+        assert!(!story.has(ANN, SPARE));
+        story.members[SPARE].rejoin(&story.id).await.unwrap();
     });
 }
 
