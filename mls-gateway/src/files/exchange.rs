@@ -1,10 +1,6 @@
 //! Requests to the stores of other gateways, and the answers to theirs. They go through a node, or within a site over the relay.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -16,9 +12,8 @@ use concordat_proto::{
 };
 use futures::{StreamExt, future::ready, stream};
 use group_log::fork::GatewayId;
-use parking_lot::Mutex;
 use tokio::{
-    sync::{Semaphore, mpsc},
+    sync::mpsc,
     time::{sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,7 +37,7 @@ const OLD_NODE_PAUSE: Duration = Duration::from_secs(10);
 /// Requests of one node that are worked on at once.
 const ANSWERS_MAX: usize = 64;
 /// Parts on their way to or from one store. They share connections with messages, which must not queue behind more.
-const PARTS_MAX: usize = 4;
+pub(super) const PARTS_MAX: usize = 4;
 
 /// Another store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -52,21 +47,6 @@ pub(super) enum Peer {
     InRegion(String),
     /// Another gateway of this site.
     Neighbour(GatewayId),
-}
-
-/// One semaphore for each peer, so that a stalled region holds up no other.
-#[derive(Default)]
-pub(super) struct Lanes(Mutex<HashMap<Peer, Weak<Semaphore>>>);
-
-impl Lanes {
-    fn to(&self, peer: &Peer) -> Arc<Semaphore> {
-        let mut lanes = self.0.lock();
-        lanes.retain(|_, lane| lane.strong_count() > 0);
-        let lane =
-            lanes.get(peer).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(Semaphore::new(PARTS_MAX)));
-        lanes.insert(peer.clone(), Arc::downgrade(&lane));
-        lane
-    }
 }
 
 pub(super) fn silent() -> Refusal {
@@ -139,7 +119,7 @@ impl Files {
     }
 
     pub(super) async fn ask(&self, peer: &Peer, request: Request) -> Result<StoreResponse, Refusal> {
-        let lane = self.lanes.to(peer);
+        let lane = self.lanes.of(peer);
         let _turn = timeout(FORWARD_TIMEOUT, lane.acquire()).await.map_err(|_| silent())?;
         let answer = match peer {
             Peer::Store(id) => self.forward(id.clone(), String::new(), request).await?.responses.pop(),

@@ -13,6 +13,7 @@ mod damage;
 mod exchange;
 mod folder;
 mod http;
+mod lanes;
 mod ledger;
 mod ownership;
 mod parts;
@@ -92,7 +93,8 @@ pub struct Files {
     parts: Parts,
     site: Option<Site>,
     throttle: Arc<Throttle>,
-    lanes: exchange::Lanes,
+    /// By peer, so that a stalled region holds up no other.
+    lanes: lanes::Lanes<exchange::Peer>,
 }
 
 impl Files {
@@ -112,7 +114,7 @@ impl Files {
             store,
             parts: Parts::default(),
             throttle: Arc::new(Throttle::new(config.person_rate)),
-            lanes: exchange::Lanes::default(),
+            lanes: lanes::Lanes::new(exchange::PARTS_MAX),
             delivery,
         });
         if let Some(registry) = &files.delivery.demls {

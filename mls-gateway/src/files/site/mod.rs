@@ -12,7 +12,7 @@ use group_log::account::Digest;
 use serde::Serialize;
 
 use self::{fetch::Wanted, pace::Pace, send::Outgoing};
-use super::{Files, store::Store};
+use super::{Files, lanes::Lanes, store::Store};
 use crate::demls::{Registry, Relay};
 
 /// How often a queue that is not empty checks whether it can continue.
@@ -38,8 +38,8 @@ pub(super) struct Site {
     /// For the parts that other gateways send through this one.
     neighbours_pace: tokio::sync::Mutex<Pace>,
     renewals_pace: tokio::sync::Mutex<Pace>,
-    /// By the first byte of a person's digest, so that each has one place in the queue for `renewals_pace`.
-    renewing: Vec<tokio::sync::Mutex<()>>,
+    /// By person, so that each has one place in the queue for `renewals_pace`.
+    renewing: Lanes<Digest>,
 }
 
 impl Site {
@@ -49,7 +49,7 @@ impl Site {
             wanted: Wanted::load(&store)?,
             neighbours_pace: Pace::new().into(),
             renewals_pace: Pace::new().into(),
-            renewing: (0..256).map(|_| Default::default()).collect(),
+            renewing: Lanes::new(1),
             store,
             registry,
         })
@@ -73,7 +73,7 @@ impl Site {
 
     /// Anybody can ask for a renewal, so they cross one at a time, and after the messages.
     pub(super) async fn in_renewals_turn<T>(&self, person: &Digest, request: impl Future<Output = T>) -> T {
-        let _renewing = self.renewing[usize::from(person[0])].lock().await;
+        let _renewing = self.renewing.of(person).acquire_owned().await;
         let mut pace = self.renewals_pace.lock().await;
         pace.turn(self).await;
         request.await

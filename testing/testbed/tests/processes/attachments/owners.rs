@@ -159,8 +159,8 @@ async fn an_upload_that_is_overtaken_at_a_site_is_answered_as_a_later_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn people_take_turns_with_the_renewals_that_a_site_passes_on() {
     let ship = Ship::start(ShipOptions { nodes: 1, ..ShipOptions::default() }).await.unwrap();
-    let [ann, eve] =
-        ["ann", "eve"].map(|person| Caller::new(&ship.cluster, &ship.aboard(0), person).unwrap());
+    // Eve has chosen a name whose digest begins like Ann's.
+    let [ann, eve] = ["ann", "p1"].map(|person| Caller::new(&ship.cluster, &ship.aboard(0), person).unwrap());
     let file = File::random(5000);
     Caller::new(&ship.cluster, &ship.ashore(), "bob").unwrap().put(&file).await.unwrap();
     until_got(&ann, &file, Ok(())).await;
