@@ -43,6 +43,10 @@ impl GroupDriver<'_> {
         {
             return Err(error);
         }
+        // Without the lock, because a site's copy can lag behind the inbox while this client posts.
+        if Box::pin(self.follow_winning_branch(&welcome)).await? {
+            return Ok(false);
+        }
         let accepted = {
             let state = self.state();
             let _guard = state.lock.lock().await;
@@ -191,6 +195,29 @@ impl GroupDriver<'_> {
         Ok(if is_past || is_decided { Need::None } else { Need::Joins })
     }
 
+    /// Reads up to a Welcome of the log that this client has used on a branch. Returns false for any other.
+    async fn follow_winning_branch(&self, welcome: &PendingWelcome) -> Result<bool, Error> {
+        let Ok(record) = self.record() else { return Ok(false) };
+        if welcome.seq <= record.seq || record.status != Status::Active || record.only_way_in().is_none() {
+            return Ok(false);
+        }
+        let at = position(welcome)?;
+        if !self.with_branches(|work| Ok(work.stands_after(&at.state)))? {
+            return Ok(false);
+        }
+        match self.catch_up(at.seq).await {
+            // A client that has been removed since may not read the entries before its addition.
+            Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) && error.is_final() => {
+                // Fails if the gateway has refused it only because it lacks that addition.
+                self.accepted_entry(welcome).await?;
+                self.with_branches(|work| work.skip_to_addition(at))?;
+            }
+            Err(error) if error.is_out_of_place() => return Ok(false),
+            read => read?,
+        }
+        self.catch_up(0).await.map(|()| true)
+    }
+
     /// Whether a Welcome was made after a restore. A restore also brings back Welcomes that this client has used.
     async fn is_after_restore(&self, welcome: &PendingWelcome, record: &GroupRecord) -> Result<bool, Error> {
         if self.compare_log(record).await? != Log::Replaced {
@@ -260,7 +287,7 @@ impl GroupDriver<'_> {
         // The inviter can have the head withheld, by removing this client again.
         let provenance = head.as_ref().map_or(Some(Provenance::unverified(None)), wire::provenance);
         let policy = head.map_or_else(Policy::default, |head| wire::policy(head.policy));
-        let broken = |e: group_log::HashLengthError| Error::Protocol(e.to_string());
+        let Position { seq, chain, epoch, state } = position(&welcome)?;
         let fork_point =
             welcome.fork_point.clone().filter(|_| welcome.seq == 0).map(Accepted::try_from).transpose()?;
         let mut invitation = Invitation {
@@ -276,14 +303,10 @@ impl GroupDriver<'_> {
             welcome: welcome.welcome.to_vec(),
             entry,
             provenance,
-            seq: welcome.seq,
-            // A branch has no chain hash.
-            chain: match welcome.seq {
-                0 => ChainHash::START,
-                _ => ChainHash::from_slice(&welcome.chain_hash).map_err(broken)?,
-            },
-            epoch: welcome.epoch,
-            state: StateId::from_slice(&welcome.state_id).map_err(broken)?,
+            seq,
+            chain,
+            epoch,
+            state,
         };
         let private = self.options().private_handshakes;
         let join = |invitation| {
@@ -379,6 +402,20 @@ impl GroupDriver<'_> {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+fn position(welcome: &PendingWelcome) -> Result<Position, Error> {
+    let broken = |e: group_log::HashLengthError| Error::Protocol(e.to_string());
+    Ok(Position {
+        seq: welcome.seq,
+        // A branch has no chain hash.
+        chain: match welcome.seq {
+            0 => ChainHash::START,
+            _ => ChainHash::from_slice(&welcome.chain_hash).map_err(broken)?,
+        },
+        epoch: welcome.epoch,
+        state: StateId::from_slice(&welcome.state_id).map_err(broken)?,
+    })
 }
 
 /// A failure that no member of a group can cause, unlike a used-up quota, a turn that never comes or a

@@ -143,6 +143,22 @@ impl BranchWork<'_> {
         Ok(())
     }
 
+    /// Whether this client acts in `state` or in one that follows it.
+    pub(crate) fn stands_after(&self, state: &StateId) -> bool {
+        self.fork.current().is_some_and(|current| self.descends(&current, state))
+    }
+
+    /// Moves the position in the log to the commit that has added this client on a branch.
+    pub(crate) fn skip_to_addition(&mut self, at: Position) -> Result<(), Error> {
+        if self.record.seq < at.seq && self.stands_after(&at.state) {
+            let parent = self.nodes.get(&at.state).map_or(NOWHERE, |node| node.parent);
+            self.put_node(canonical_state(at.state, parent, at.epoch, at.seq))?;
+            self.record.advance(at);
+            self.fork.note_in_log();
+        }
+        Ok(())
+    }
+
     /// Whether `state` lies on a branch beyond a commit that has removed this client.
     pub(crate) fn is_after_removal(&self, state: &StateId) -> bool {
         let Some(current) = self.fork.current().filter(|_| !self.states.contains(state)) else {
