@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use mls_client::{
-    GroupId, Notice, Options, Transport,
+    GroupId, LeftReason, Notice, Options, Status, Transport,
     app::{Group, Invitations},
 };
 use tokio::time::sleep;
@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use crate::{
     backlogs::{add_thin_line, heal_until_reported, send_ballast},
     branches::story::{finish, heal, story_with},
-    support::{Member, QUIET, Service, impatient, simulate_with_a_site, texts},
+    support::{Member, QUIET, Service, impatient, simulate_with_a_site, texts, until},
     timeline_rules::new_app,
     timeline_rules::say,
     timelines::{handles, items},
@@ -104,6 +104,13 @@ impl<'s> Story<'s> {
         self.members[member].move_to(ANN);
         self.finish(&[member]).await;
         self.members[member].transport.faults().lose_uploads = false;
+    }
+
+    async fn install_ashore(&self, name: &str) {
+        let transport = Arc::new(self.service.transport(name, ANN).gateway().clone());
+        let app = new_app(self.service, name, Invitations::Accept, transport, 0);
+        app.start().await.unwrap();
+        app.join_own_groups().await.unwrap();
     }
 
     async fn remove_bob(&self, by: usize) {
@@ -400,6 +407,88 @@ fn a_running_member_returns_on_the_branch_despite_commits_that_it_was_not_shown(
     });
 }
 
+/// Bob is invited aboard after entries that he may not read, and posts. Then `removed` is removed, and the branch wins.
+async fn remove_on_a_winning_branch(service: &Service, is_new: bool, removed: &str) {
+    let story = Story::with_two_devices(service, is_new).await;
+    let [_, _, dee, _, phone, _] = &handles(&story.members, &story.id)[..] else { panic!() };
+    if !is_new {
+        dee.remove(&["bob"]).await.unwrap();
+    }
+    dee.update().await.unwrap();
+    dee.invite(&["bob"]).await.unwrap();
+    story.finish(&[BOB]).await;
+    say(phone, "aboard").await;
+    story.finish(&[DEE]).await;
+    dee.remove(&[removed]).await.unwrap();
+    story.reconnect().await;
+    let running = story.members[BOB].start();
+    let status = || story.members[BOB].group(&story.id).unwrap().status;
+    until("Bob learns of the removal", || status() != Status::Active).await;
+    running.stop().await;
+    assert_eq!(status(), Status::Left(LeftReason::Removed { by: b"dee".to_vec() }));
+    let post = items(phone).into_iter().find(|item| item.text == "aboard").unwrap();
+    assert!(post.failure.is_none());
+}
+
+#[test]
+fn a_returning_member_learns_of_a_second_removal_on_a_winning_branch() {
+    simulate_with_a_site(async |service| remove_on_a_winning_branch(service, false, "bob").await);
+}
+
+#[test]
+fn a_new_members_device_learns_of_its_removal_on_a_winning_branch() {
+    simulate_with_a_site(async |service| remove_on_a_winning_branch(service, true, "bob;device=phone").await);
+}
+
+#[test]
+fn only_the_invitation_of_the_removed_device_is_reported_as_withdrawn() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, true).await;
+        let [ann, _, dee, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+        dee.invite(&["bob"]).await.unwrap();
+        ann.invite(&["bob"]).await.unwrap();
+        story.remove(ANN, SPARE).await;
+        story.reconnect().await;
+        story.finish(&[DEE]).await;
+        let notices = story.members[DEE].notices(&story.id).unwrap();
+        let is_withdrawn = |device: usize| {
+            notices.contains(&Notice::InvitationWithdrawn {
+                member: story.members[device].id().as_bytes().to_vec(),
+            })
+        };
+        assert_eq!([BOB, SPARE].map(is_withdrawn), [false, true]);
+    });
+}
+
+/// Bob is removed and invited again aboard, and his spare device is removed. Meanwhile a device `name` joins ashore.
+async fn install_during_the_cut(service: &Service, name: &str) {
+    let mut story = Story::with_two_devices(service, false).await;
+    let [_, _, dee, eve, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+    eve.remove(&["bob"]).await.unwrap();
+    story.finish(&[DEE]).await;
+    dee.invite(&["bob"]).await.unwrap();
+    story.finish(&[BOB, EVE]).await;
+    story.remove(EVE, SPARE).await;
+    story.install_ashore(name).await;
+    story.members.pop();
+    story.reconnect().await;
+    story.finish(&[EVE]).await;
+    story.settle().await;
+    assert!(story.has_bob(ANN));
+    let failed = story.members[DEE].take_failed_changes().unwrap();
+    assert!(failed.is_empty(), "{failed:?}");
+}
+
+#[test]
+fn a_reinstallation_ashore_does_not_withdraw_the_new_invitation() {
+    simulate_with_a_site(async |service| install_during_the_cut(service, "bob;device=spare").await);
+}
+
+#[test]
+fn a_new_device_ashore_does_not_withdraw_the_new_invitation() {
+    simulate_with_a_site(async |service| install_during_the_cut(service, "bob;device=tablet").await);
+}
+
 /// After the heal, Bob's `removed` device does not take the repeated invitation for a new one. A new device under its name joins.
 async fn assert_only_the_other_device_returns(story: &Story<'_>, removed: usize) {
     story.reconnect().await;
@@ -409,11 +498,7 @@ async fn assert_only_the_other_device_returns(story: &Story<'_>, removed: usize)
     story.finish(&[ANN]).await;
     assert_eq!((story.has(ANN, other), story.has(ANN, removed)), (true, false));
 
-    let name = str::from_utf8(device.id().as_bytes()).unwrap();
-    let transport = Arc::new(story.service.transport(name, ANN).gateway().clone());
-    let reinstalled = new_app(story.service, name, Invitations::Accept, transport, 0);
-    reinstalled.start().await.unwrap();
-    reinstalled.join_own_groups().await.unwrap();
+    story.install_ashore(str::from_utf8(device.id().as_bytes()).unwrap()).await;
     story.finish(&[ANN]).await;
     assert!(story.has(ANN, removed));
 }

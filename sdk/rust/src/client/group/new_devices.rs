@@ -40,18 +40,36 @@ impl GroupDriver<'_> {
             successors.extend(listed.new_devices.into_iter().filter(|id| unread.contains(person_of(&id.0))));
         }
         let devices = self.claim_new_devices(successors).await?;
+        let listed = self.due_siblings(run).await?;
         self.with(|work| {
             let Work::Branching(branching) = work else { return Ok(()) };
             // The log may have advanced meanwhile.
             if let (Removals::Make, owed) = demls::owed_removals(branching, self.client_id())
                 && branching.record.pending.is_none()
             {
-                let draft = work.look(|mls| self.with_devices(mls, Draft::removing(owed), devices))?;
+                let draft = work.look(|mls| {
+                    let due = common::due_leaves(mls, &listed);
+                    self.with_devices(mls, Draft { due, ..Draft::removing(owed) }, devices)
+                })?;
                 work.commit_draft(&draft, &self.committer(run))?;
             }
             Ok(())
         })?;
         Ok(Flow::Next)
+    }
+
+    /// The due leaves of people who are owed a removal, such as those of devices that have joined since the fork. A second commit for them
+    /// would look like another removal of the person, and withdraw an invitation that has followed on the lost branch.
+    async fn due_siblings(&self, run: &Run) -> Result<Vec<common::DueLeaf>, Error> {
+        let mut siblings = self.with_branches(|work| work.siblings_of_owed())?;
+        siblings.remove(self.client_id().as_bytes());
+        if siblings.is_empty() {
+            return Ok(Vec::new());
+        }
+        let listed = self.list_revoked(run, &[]).await?.unwrap_or_default();
+        // Such a leaf holds its person's place until the new device is added.
+        siblings.retain(|id| listed.new_devices.iter().all(|new| person_of(&new.0) != person_of(id)));
+        Ok(listed.revoked.into_iter().filter(|leaf| siblings.contains(&leaf.client)).collect())
     }
 
     /// The lost additions that a running client asks its gateway about.

@@ -198,7 +198,7 @@ impl GroupDriver<'_> {
 /// The changes that a gateway asks for in a group.
 #[derive(Default)]
 pub(super) struct Listed {
-    revoked: Vec<DueLeaf>,
+    pub(super) revoked: Vec<DueLeaf>,
     pub(super) new_devices: Vec<MemberId>,
     /// The lost additions of the request that can be repeated.
     pub(super) repeatable: Vec<MemberId>,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use demls::public_keys::has_valid_keys;
 use group_log::{
     flags::Flags,
+    person::person_of,
     roles::{Role, Roles},
 };
 use openmls::prelude::{
@@ -163,8 +164,14 @@ impl Plan {
         self.owed.iter().any(|owed| owed.leaf == leaf.u32())
     }
 
+    /// The other leaves of such a client count too, and so do the due leaves of its person.
     pub(crate) fn removes_only_owed(&self) -> bool {
-        !self.removed.is_empty() && self.removed.keys().all(|leaf| self.is_owed(leaf))
+        let clients: BTreeSet<_> = self.owed.iter().map(|owed| &owed.member.0).collect();
+        let people: BTreeSet<_> = clients.iter().map(|id| person_of(id)).collect();
+        !self.removed.is_empty()
+            && self.removed.iter().all(|(leaf, id)| {
+                clients.contains(id) || (self.due.contains(leaf) && people.contains(person_of(id)))
+            })
     }
 
     /// Puts the own proposals into a commit.

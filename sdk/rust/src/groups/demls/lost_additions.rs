@@ -62,7 +62,10 @@ impl BranchWork<'_> {
         for addition in lost.into_iter().filter(|of| ids.contains(&EntryId(of.commit))) {
             let (member, is_own) = (addition.invitee.member.clone(), addition.by.member == me.as_bytes());
             let (is_told, is_second) = (is_own && !addition.is_new_device, self.follows_removal(&addition));
-            if let Some(removal) = self.removal_after(&addition) {
+            // The removal of another device leaves this one in the group if the other side has added it too.
+            let ends = |of: &&Removal| of.member.0 == member || !head.contains(&addition.invitee);
+            let removal = self.removals_after(&addition).find(ends);
+            if let Some(removal) = removal {
                 let is_known = self.descends(&StateId(removal.commit), &StateId(addition.commit))
                     || (is_second && self.removals_after(&addition).all(|of| of.by.0 == me.as_bytes()));
                 self.notices.extend((is_told && !is_known).then_some(Notice::InvitationWithdrawn { member }));
@@ -108,8 +111,8 @@ impl BranchWork<'_> {
             .collect()
     }
 
-    /// Those of these lost intents that have only removed devices which their branch has added again, with the keys that they have at `head`,
-    /// and by additions that stand there.
+    /// Those of these lost intents that have only removed devices which their branch has added again, with the same keys, and by additions
+    /// that stand at `head`.
     pub(super) fn undone_removals(&self, lost: &[Key], head: &StateId) -> Result<Vec<Key>, Error> {
         if lost.is_empty() || self.fork.additions.is_empty() {
             return Ok(Vec::new());
@@ -123,13 +126,18 @@ impl BranchWork<'_> {
             let made = self.fork.removals.iter().filter(|removal| {
                 target.covers(&removal.member.0) && self.descends(&commit, &StateId(removal.commit))
             });
-            let counts =
-                |of: &&Addition| self.descends(&StateId(of.commit), &commit) && roster.contains(&of.invitee);
+            // The other side may have replaced one of the devices since.
+            let parent = self.nodes.get(&commit).map(|node| node.parent);
+            let before = parent.and_then(|parent| self.roster(Some(parent)).ok()?).unwrap_or_default();
+            let counts = |of: &&Addition| {
+                self.descends(&StateId(of.commit), &commit)
+                    && (roster.contains(&of.invitee) || before.contains(&of.invitee))
+            };
             let undoing: Option<Vec<_>> =
                 made.map(|removal| self.additions_after(removal).filter(counts).last()).collect();
             // A device that has been removed again since has a removal of its own to repeat.
             undoing.is_some_and(|all| {
-                all.iter().any(|of| self.stands(&state, of))
+                all.iter().any(|of| roster.contains(&of.invitee) && self.stands(&state, of))
                     && all.iter().all(|of| self.stands(&state, of) || self.removal_after(of).is_some())
             })
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use group_log::{ClientId, EntryId, StateId, flags::Flags};
+use group_log::{ClientId, EntryId, StateId, flags::Flags, person::person_of};
 use openmls::prelude::{LeafNodeIndex, MlsGroup};
 
 use super::work::BranchWork;
@@ -69,6 +69,19 @@ impl BranchWork<'_> {
         }
         self.fork.owed = owed;
         Ok(())
+    }
+
+    /// The other devices of the people who are owed a removal.
+    pub(crate) fn siblings_of_owed(&self) -> Result<BTreeSet<Vec<u8>>, Error> {
+        let owed: BTreeSet<_> = self.fork.owed.iter().map(|owed| &owed.member.0[..]).collect();
+        let people: BTreeSet<_> = owed.iter().map(|id| person_of(id)).collect();
+        let head = self.roster(Some(self.record.state_id()))?.unwrap_or_default();
+        Ok(head
+            .ids()
+            .difference(&owed)
+            .filter(|id| people.contains(person_of(id)))
+            .map(|id| id.to_vec())
+            .collect())
     }
 
     /// Keeps owing what the new head does not carry out.
