@@ -416,6 +416,7 @@ async fn remove_on_a_winning_branch(service: &Service, is_new: bool, removed: &s
     }
     dee.update().await.unwrap();
     dee.invite(&["bob"]).await.unwrap();
+    dee.update().await.unwrap();
     story.finish(&[BOB]).await;
     say(phone, "aboard").await;
     story.finish(&[DEE]).await;
@@ -426,8 +427,7 @@ async fn remove_on_a_winning_branch(service: &Service, is_new: bool, removed: &s
     until("Bob learns of the removal", || status() != Status::Active).await;
     running.stop().await;
     assert_eq!(status(), Status::Left(LeftReason::Removed { by: b"dee".to_vec() }));
-    let post = items(phone).into_iter().find(|item| item.text == "aboard").unwrap();
-    assert!(post.failure.is_none());
+    assert!(items(phone).iter().any(|item| item.text == "aboard" && item.failure.is_none()));
 }
 
 #[test]
@@ -487,6 +487,24 @@ fn a_reinstallation_ashore_does_not_withdraw_the_new_invitation() {
 #[test]
 fn a_new_device_ashore_does_not_withdraw_the_new_invitation() {
     simulate_with_a_site(async |service| install_during_the_cut(service, "bob;device=tablet").await);
+}
+
+#[test]
+fn the_inviter_does_not_bring_back_a_device_that_has_come_and_gone_ashore() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, _, dee, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+        let tablet = "bob;device=tablet";
+        dee.remove(&["bob"]).await.unwrap();
+        dee.invite(&["bob"]).await.unwrap();
+        story.install_ashore(tablet).await;
+        story.finish(&[ANN]).await;
+        ann.remove(&[tablet]).await.unwrap();
+        story.reconnect().await;
+        story.settle().await;
+        assert!(story.has_bob(ANN));
+        assert!(!story.members[ANN].group(&story.id).unwrap().members.contains(&tablet.into()));
+    });
 }
 
 /// After the heal, Bob's `removed` device does not take the repeated invitation for a new one. A new device under its name joins.

@@ -214,8 +214,11 @@ impl GroupDriver<'_> {
     pub(super) fn find_removed(&self) -> Result<(), Error> {
         let (status, reason) = (Status::Left(LeftReason::RemovedUnseen), LeftReason::RemovedUnseen);
         self.with(|work| {
-            work.forget_state(status)?;
-            work.events.push(EventKind::Left { reason });
+            // Several calls can be refused at once.
+            if work.record.status != status {
+                work.forget_state(status)?;
+                work.events.push(EventKind::Left { reason });
+            }
             Ok(())
         })
     }

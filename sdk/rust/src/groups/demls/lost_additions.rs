@@ -165,7 +165,8 @@ impl BranchWork<'_> {
 
     /// If a removal has ended some of the additions that this client's lost commit has made for `target`: the devices of the others. That is a
     /// removal later on that branch, or elsewhere by somebody else. The queue cannot tell it from the repetition of an earlier one.
-    /// The same if the commit has only brought back a removed device, because the person's other devices need no new leaves.
+    /// The same if the commit has only brought back a removed device, because the person's other devices need no new leaves, and if a device
+    /// that it did not add has been removed since.
     pub(super) fn remaining_invitees(&self, commit: StateId, target: &Target) -> Option<Vec<MemberId>> {
         let is_withdrawn = |addition: &&Addition| {
             self.removals_after(addition).any(|removal| {
@@ -180,8 +181,16 @@ impl BranchWork<'_> {
             .iter()
             .filter(|of| of.commit == commit.0 && target.covers(&of.invitee.member));
         let (withdrawn, remaining): (Vec<_>, Vec<_>) = added.partition(is_withdrawn);
-        (!withdrawn.is_empty() || remaining.iter().any(|of| of.is_new_device && self.follows_removal(of)))
-            .then(|| remaining.iter().map(|of| MemberId(of.invitee.member.clone())).collect())
+        let is_of_another_device = |removal: &Removal| {
+            target.covers(&removal.member.0)
+                && !removal.was_owed
+                && !self.descends(&commit, &StateId(removal.commit))
+                && remaining.iter().all(|of| of.invitee.member != removal.member.0)
+        };
+        (!withdrawn.is_empty()
+            || (!remaining.is_empty() && self.fork.removals.iter().any(is_of_another_device))
+            || remaining.iter().any(|of| of.is_new_device && self.follows_removal(of)))
+        .then(|| remaining.iter().map(|of| MemberId(of.invitee.member.clone())).collect())
     }
 
     fn removal_after<'w>(&'w self, addition: &'w Addition) -> Option<&'w Removal> {
