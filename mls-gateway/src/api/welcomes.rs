@@ -154,7 +154,7 @@ impl Inbox {
 
     /// Those that are new.
     fn take(&mut self, mut found: Vec<PendingWelcome>) -> Vec<PendingWelcome> {
-        found.retain(|welcome| advance(&mut self.places, welcome.cursor.as_ref()));
+        keep_new(&mut self.places, &mut found);
         found.iter().for_each(|welcome| self.who.api.is_invited(welcome));
         found
     }
@@ -281,6 +281,22 @@ fn places(cursor: InboxCursor) -> Result<Places, GatewayError> {
     Ok(places)
 }
 
+/// Drops the Welcomes that were passed already. Those of a winning branch can share a position: only the last one gets it as its cursor, so
+/// that acknowledging or resuming after another does not skip the rest.
+fn keep_new(places: &mut Places, found: &mut Vec<PendingWelcome>) {
+    let mut new = Vec::with_capacity(found.len());
+    for together in found.chunk_by_mut(|one, next| one.cursor == next.cursor) {
+        if advance(places, together[0].cursor.as_ref()) {
+            let earlier = together.iter_mut().rev().skip(1).flat_map(|welcome| &mut welcome.cursor);
+            earlier
+                .flat_map(|cursor| &mut cursor.positions)
+                .for_each(|at| at.position = at.position.saturating_sub(1));
+            new.extend(together.iter_mut().map(std::mem::take));
+        }
+    }
+    *found = new;
+}
+
 /// Goes on to a Welcome's place. False if it was passed already.
 fn advance(places: &mut Places, cursor: Option<&InboxCursor>) -> bool {
     let mut is_new = false;
@@ -348,5 +364,24 @@ impl Counted {
 impl Drop for Counted {
     fn drop(&mut self) {
         metrics::subscriptions("inbox", -1.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn welcomes_at_one_position_all_arrive_and_only_the_last_acknowledges_it() {
+        let welcome = |(seq, position)| PendingWelcome {
+            seq,
+            cursor: Some(cursor(&[(1, position)].into())),
+            ..PendingWelcome::default()
+        };
+        let (mut places, mut found) =
+            ([(1, 4)].into(), [(2, 4), (6, 9), (8, 9), (12, 11)].map(welcome).to_vec());
+        keep_new(&mut places, &mut found);
+        assert_eq!(found, [(6, 8), (8, 9), (12, 11)].map(welcome));
+        assert_eq!(places, Places::from([(1, 11)]));
     }
 }

@@ -407,27 +407,29 @@ fn a_running_member_returns_on_the_branch_despite_commits_that_it_was_not_shown(
     });
 }
 
-/// Bob is invited aboard after entries that he may not read, and posts. Then `removed` is removed, and the branch wins.
+/// Bob is invited aboard after entries that he may not read, and posts. Then `removed` is removed. That happens twice, and the branch wins.
 async fn remove_on_a_winning_branch(service: &Service, is_new: bool, removed: &str) {
     let story = Story::with_two_devices(service, is_new).await;
     let [_, _, dee, _, phone, _] = &handles(&story.members, &story.id)[..] else { panic!() };
     if !is_new {
         dee.remove(&["bob"]).await.unwrap();
     }
-    dee.update().await.unwrap();
-    dee.invite(&["bob"]).await.unwrap();
-    dee.update().await.unwrap();
-    story.finish(&[BOB]).await;
-    say(phone, "aboard").await;
-    story.finish(&[DEE]).await;
-    dee.remove(&[removed]).await.unwrap();
+    for _ in 0..2 {
+        dee.update().await.unwrap();
+        dee.invite(&["bob"]).await.unwrap();
+        dee.update().await.unwrap();
+        story.finish(&[BOB]).await;
+        say(phone, "aboard").await;
+        story.finish(&[DEE]).await;
+        dee.remove(&[removed]).await.unwrap();
+    }
     story.reconnect().await;
     let running = story.members[BOB].start();
     let status = || story.members[BOB].group(&story.id).unwrap().status;
     until("Bob learns of the removal", || status() != Status::Active).await;
     running.stop().await;
     assert_eq!(status(), Status::Left(LeftReason::Removed { by: b"dee".to_vec() }));
-    assert!(items(phone).iter().any(|item| item.text == "aboard" && item.failure.is_none()));
+    assert_eq!(items(phone).iter().filter(|item| item.text == "aboard" && item.failure.is_none()).count(), 2);
 }
 
 #[test]

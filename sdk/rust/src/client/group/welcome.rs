@@ -198,7 +198,7 @@ impl GroupDriver<'_> {
     /// Reads up to a Welcome of the log that this client has used on a branch. Returns false for any other.
     async fn follow_winning_branch(&self, welcome: &PendingWelcome) -> Result<bool, Error> {
         let Ok(record) = self.record() else { return Ok(false) };
-        if welcome.seq <= record.seq || record.status != Status::Active || record.only_way_in().is_none() {
+        if welcome.seq == 0 || record.status != Status::Active || record.only_way_in().is_none() {
             return Ok(false);
         }
         let at = position(welcome)?;
@@ -215,7 +215,11 @@ impl GroupDriver<'_> {
             Err(error) if error.is_out_of_place() => return Ok(false),
             read => read?,
         }
-        self.catch_up(0).await.map(|()| true)
+        match self.catch_up(0).await {
+            // If the branch has added it once more, the next Welcome leads on.
+            Err(Error::Call(error)) if error.removed_at().is_some() => Ok(true),
+            read => read.map(|()| true),
+        }
     }
 
     /// Whether a Welcome was made after a restore. A restore also brings back Welcomes that this client has used.

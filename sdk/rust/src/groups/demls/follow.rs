@@ -222,7 +222,7 @@ fn stand_at_head(
         work.finish_resync(seq, &members);
         work.remove_former_leaves(&members, me);
     }
-    work.fork.note_in_log();
+    work.note_member_in_log(&at.state);
     work.keep_owing(&opened, at.state);
     work.forget_lost_additions(opened.mls());
     work.forget_late_removals(opened.mls());

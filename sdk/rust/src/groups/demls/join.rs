@@ -154,9 +154,19 @@ impl BranchWork<'_> {
             let parent = self.nodes.get(&at.state).map_or(NOWHERE, |node| node.parent);
             self.put_node(canonical_state(at.state, parent, at.epoch, at.seq))?;
             self.record.advance(at);
-            self.fork.note_in_log();
+            self.note_member_in_log(&at.state);
         }
         Ok(())
+    }
+
+    /// The log has this client as a member in `state`. That does not count if its branch removes and adds it again further on.
+    pub(super) fn note_member_in_log(&mut self, state: &StateId) {
+        let added = self.fork.only_way_in().map(|welcome| StateId(welcome.state));
+        if !added
+            .is_some_and(|added| added != *state && self.descends(&added, state) && self.stands_after(&added))
+        {
+            self.fork.note_in_log();
+        }
     }
 
     /// Whether `state` lies on a branch beyond a commit that has removed this client.
