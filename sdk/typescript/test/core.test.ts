@@ -178,6 +178,11 @@ test("a message writes less than 10 kB, also to many members after many commits"
   for (let count = 0; count < 6; count++) await group.update()
   await group.send("the first of an epoch derives its keys")
   await group.sync()
+  // A timer stores the pages that the commits have changed. They must not count for the messages.
+  await until(
+    () => store.logLength === 0,
+    () => "no checkpoint was made",
+  )
   store.bytes = 0
   for (let count = 0; count < 20; count++) await group.send("x".repeat(100))
   await group.sync()

@@ -2,6 +2,7 @@
 import { createClient, type Interceptor } from "@connectrpc/connect"
 import { createGrpcTransport } from "@connectrpc/connect-node"
 import { Gateway } from "../gen/concordat/gateway/v1/gateway_pb.js"
+import { decodeHead, HEAD } from "../src/core/layout.js"
 import { identify } from "../src/gateway.js"
 import { Client, type ClientOptions, type EventName, type Events, type Group, MemoryStore, type Store, tsMls } from "../src/node.js"
 
@@ -100,9 +101,12 @@ export async function agree(...groups: (Group | undefined)[]): Promise<void> {
 /** A store that counts what is written to it. */
 export class Counting extends MemoryStore {
   bytes = 0
+  /** Log records since the last checkpoint. */
+  logLength = 0
 
   override write(changes: Parameters<MemoryStore["write"]>[0]): Promise<void> {
     for (const value of changes.values()) this.bytes += value?.length ?? 0
+    this.logLength = decodeHead(changes.get(HEAD))?.records ?? this.logLength
     return super.write(changes)
   }
 }
