@@ -279,7 +279,10 @@ async fn a_member_without_rights_makes_the_removal_that_an_admin_made_on_a_lost_
     let second = company.device("stalker", "second", 0).await;
     assert_eq!(second.join_own_groups().await.unwrap().len(), 1);
     company.heal();
-    until("cy has removed it", || matches!(cy.group(&group).unwrap().members[..], [_, _, ref last] if last == second.id().as_bytes())).await;
+    until("cy has removed it", || {
+        !cy.group(&group).unwrap().members.contains(&stalker.id().as_bytes().to_vec())
+    })
+    .await;
     let ann_is_back = ann.start();
     are_all(&[&ann, &cy], &group).await;
     assert_eq!(cy.roles(&group).unwrap().unwrap().role(b"stalker"), Role::Banned);
