@@ -110,7 +110,8 @@ pub fn run(story: Story) -> anyhow::Result<String> {
     thread::spawn(service_kit::metrics::recorder).join().map_err(|_| anyhow::anyhow!("no metrics"))??;
     machine::begin(story.seed);
     let clients = Host::boot(false);
-    let told = thread::Builder::new().name("clients".into()).spawn(move || {
+    // Without optimization, the frames of a long story take more than half of the default stack.
+    let told = thread::Builder::new().name("clients".into()).stack_size(16 << 20).spawn(move || {
         clients.enter();
         Builder::new_current_thread().enable_all().build()?.block_on(async {
             Ok(match story.voyage {

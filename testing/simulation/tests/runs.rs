@@ -31,6 +31,20 @@ fn nodes_that_answer_before_they_have_stored_are_found() {
     assert!((1..=10).any(|seed| told(seed).contains(&format!("seed {seed} fails after"))));
 }
 
+#[test]
+fn a_stack_overflow_ends_the_run_and_is_named() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
+    let disks = tempfile::tempdir().unwrap();
+    let output = command
+        .args(["--here", "--seed", "1"])
+        .current_dir(&disks)
+        .env("RUST_MIN_STACK", "65536")
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(!output.status.success() && printed.contains("has a stack overflow"), "{printed}");
+}
+
 /// A case ends well, whatever its timing. `CONCORDAT_TIMINGS` tries more of them.
 fn holds(case: &str) {
     let seeds = std::env::var("CONCORDAT_TIMINGS").unwrap_or_else(|_| "2".into());

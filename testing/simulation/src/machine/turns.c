@@ -600,6 +600,9 @@ void end_here(void) {
 
 /* A process that ends itself is a host that is over. */
 void abort(void) {
+  /* Rust reports a stack overflow on the signal stack, and holds a lock there that would block every thread that ends later. */
+  stack_t stack;
+  if (self && sigaltstack(NULL, &stack) == 0 && stack.ss_flags & SS_ONSTACK) stuck("has a stack overflow");
   end_here();
   REAL(abort)();
   __builtin_unreachable();
