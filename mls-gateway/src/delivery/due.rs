@@ -11,7 +11,9 @@ use bytes::Bytes;
 use concordat_proto::gateway::v1::{DueLeaf, ListGoneMembersResponse};
 use group_log::{
     ClientId, GroupId, StateId,
-    membership::{Accounts, Leaf, Missing, Stamps, Standing, State, Tree, due_leaves, standing},
+    membership::{
+        Accounts, Due as Reason, Leaf, Missing, Stamps, Standing, State, Tree, due_leaves, standing,
+    },
     person::devices_in,
     roster::Handshakes,
 };
@@ -45,7 +47,7 @@ impl Due {
         let (by_name, mut people): (Vec<_>, BTreeMap<ClientId, BTreeMap<u32, Leaf>>) =
             (state.members.iter().collect(), BTreeMap::new());
         let leaves = if let Tree::Known(leaves) = &state.tree { Some(leaves) } else { None };
-        for index in due_leaves(state, accounts)?.into_keys() {
+        for (index, reason) in due_leaves(state, accounts)? {
             let leaf = leaves.and_then(|leaves| leaves.get(&index));
             let client = leaf.map_or(by_name.get(index as usize).copied(), |leaf| leaf.client.as_ref());
             let Some(client) = client else { continue };
@@ -55,6 +57,7 @@ impl Due {
                 leaf_index: index,
                 client_id,
                 signature_key,
+                was_removed: matches!(reason, Reason::Owed | Reason::Removed),
             }));
             due.standings.insert(client.clone(), Standing::default());
             people.entry(client.person()).or_default();

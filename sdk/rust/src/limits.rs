@@ -255,6 +255,9 @@ pub const OWN_GROUPS_INTERVAL: Duration = Duration::from_secs(86_400);
 /// How long a message to a DeMLS group waits to learn who was revoked. There may be no quorum to say it.
 pub(crate) const GONE_WAIT: Duration = Duration::from_secs(1);
 
+/// How long an owed removal waits to learn about the person's other devices. Without an answer, the person may lose the group.
+pub(crate) const OWED_DEVICES_WAIT: Duration = Duration::from_secs(10);
+
 /// Maximum size of a transient message's body, in bytes. The rest of the gateway's limit is reserved for the
 /// signature.
 pub const MAX_TRANSIENT_BODY_BYTES: usize = group_log::limits::MAX_TRANSIENT_BYTES - 256;

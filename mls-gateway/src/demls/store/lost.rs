@@ -40,6 +40,10 @@ impl Departed {
     }
 }
 
+fn repeats_removals(content: &Content) -> bool {
+    matches!(content, Content::Commit(commit) if Flags::of(&commit.message).has(Flags::REPEATS_REMOVALS))
+}
+
 impl GroupRows {
     pub(super) fn key_of(&self, kind: u8, client: &ClientId) -> Vec<u8> {
         [&prefix(kind, &self.group)[..], &digest(client.as_bytes())].concat()
@@ -81,7 +85,8 @@ impl GroupRows {
     ) -> Result<(), StoreError> {
         let (mut rows, change) = (BTreeMap::new(), change_of(facts));
         // An owed removal only repeats what a branch did, and that may have added the member again.
-        if !change.is_empty() && self.fork()?.owed.is_empty() {
+        let is_flagged = matches!(&entry.item, Item::Content(content) if repeats_removals(content));
+        if !change.is_empty() && !is_flagged && self.fork()?.owed.is_empty() {
             self.withdraw(&change, &mut rows)?;
             self.put_departures(batch, entry, &change)?;
         }
@@ -92,8 +97,7 @@ impl GroupRows {
             }
             let (id, change) = (body.id(), change_of(wire.facts.as_ref()));
             // A commit for an owed removal can lose too.
-            if !matches!(&body.content, Content::Commit(of) if Flags::of(&of.message).has(Flags::REPEATS_REMOVALS))
-            {
+            if !repeats_removals(&body.content) {
                 self.withdraw(&change, &mut rows)?;
             }
             let (Content::Commit(commit), Some(Recorded::Dead(dead))) =

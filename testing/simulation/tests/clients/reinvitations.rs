@@ -463,7 +463,8 @@ fn only_the_invitation_of_the_removed_device_is_reported_as_withdrawn() {
 }
 
 /// Bob is removed and invited again aboard, and his spare device is removed. Meanwhile a device `name` joins ashore.
-async fn install_during_the_cut(service: &Service, name: &str) {
+/// When Eve repeats the removal, her gateway takes `delay_s` to name the due leaves.
+async fn install_during_the_cut(service: &Service, name: &str, removes_old_leaf: bool, delay_s: u64) {
     let mut story = Story::with_two_devices(service, false).await;
     let [_, _, dee, eve, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
     eve.remove(&["bob"]).await.unwrap();
@@ -473,8 +474,15 @@ async fn install_during_the_cut(service: &Service, name: &str) {
     story.remove(EVE, SPARE).await;
     story.install_ashore(name).await;
     story.members.pop();
+    if removes_old_leaf {
+        story.finish(&[ANN]).await;
+        story.members[ANN].remove_gone(&story.id).await.unwrap();
+    }
     story.reconnect().await;
+    story.members[EVE].transport.faults().device_delay = Duration::from_secs(delay_s);
     story.finish(&[EVE]).await;
+    story.members[EVE].transport.faults().device_delay = Duration::ZERO;
+    story.run(EVE).await;
     story.settle().await;
     assert!(story.has_bob(ANN));
     let failed = story.members[DEE].take_failed_changes().unwrap();
@@ -483,12 +491,48 @@ async fn install_during_the_cut(service: &Service, name: &str) {
 
 #[test]
 fn a_reinstallation_ashore_does_not_withdraw_the_new_invitation() {
-    simulate_with_a_site(async |service| install_during_the_cut(service, "bob;device=spare").await);
+    simulate_with_a_site(async |service| install_during_the_cut(service, "bob;device=spare", false, 0).await);
+}
+
+#[test]
+fn a_reinstallation_whose_old_leaf_is_gone_does_not_withdraw_the_new_invitation() {
+    simulate_with_a_site(async |service| install_during_the_cut(service, "bob;device=spare", true, 3).await);
 }
 
 #[test]
 fn a_new_device_ashore_does_not_withdraw_the_new_invitation() {
-    simulate_with_a_site(async |service| install_during_the_cut(service, "bob;device=tablet").await);
+    simulate_with_a_site(async |service| {
+        install_during_the_cut(service, "bob;device=tablet", false, 60).await
+    });
+}
+
+#[test]
+fn a_removal_that_is_repeated_further_along_a_new_branch_does_not_withdraw_the_invitation() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let (remover, id) = (&story.members[EVE], &story.id);
+        let [ann, _, dee, eve, ..] = &handles(&story.members, id)[..] else { panic!() };
+        eve.remove(&["bob"]).await.unwrap();
+        story.finish(&[DEE]).await;
+        dee.invite(&["bob"]).await.unwrap();
+        story.finish(&[BOB, EVE]).await;
+        ann.update().await.unwrap();
+
+        // Eve renews her keys when her branch has lost. The site accepts that, because the log does not owe the removal yet.
+        let running = remover.start();
+        heal_until_reported(service, id).await;
+        let reported = service.log(id).len() as u64;
+        until("Eve has read the report", || remover.group(id).unwrap().seq >= reported).await;
+        running.stop().await;
+        story.cut().await;
+        remover.remove_gone(id).await.unwrap();
+        assert!(!story.has_bob(EVE));
+        assert!(remover.group(id).unwrap().epoch > story.members[ANN].group(id).unwrap().epoch + 1);
+        story.finish(&[DEE]).await;
+        story.reconnect().await;
+        story.settle().await;
+        assert!(story.has_bob(ANN));
+    });
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! person whose last leaf is removed would lose the group, so the commit that removes a revoked device also
 //! adds its successor.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use group_log::person::person_of;
 use openmls::prelude::MlsGroup;
@@ -11,6 +11,7 @@ use super::{
     GroupDriver,
     drive::{Flow, Run},
     prepare::joins_demls,
+    revoked::Listed,
 };
 use crate::{
     error::Error,
@@ -19,7 +20,7 @@ use crate::{
         demls,
     },
     intents::{Goal, Removals},
-    limits::{GONE_WAIT, LISTED_LOST_ADDITIONS, MAX_INTENT_MEMBERS},
+    limits::{LISTED_LOST_ADDITIONS, MAX_INTENT_MEMBERS, OWED_DEVICES_WAIT},
     model::{Invitee, MemberId},
     runtime::timeout,
 };
@@ -27,28 +28,37 @@ use crate::{
 impl GroupDriver<'_> {
     /// The step that builds the removals which a lost branch has left owed.
     pub(super) async fn remove_owed(&self, run: &mut Run) -> Result<Flow, Error> {
-        let (mut successors, unread) =
-            self.with_branches(|work| Ok((work.lost_successors(), work.owed_unread())))?;
-        successors.truncate(LISTED_LOST_ADDITIONS);
-        if !self.adds_new_devices() {
-            successors.clear();
-        } else if !successors.is_empty() || !unread.is_empty() {
-            let listed = self.list_revoked(run, &successors).await?.unwrap_or_default();
-            successors.retain(|id| listed.repeatable.contains(id));
-            // A member that joined after the fork trusts the gateway about the removal, and so about the
-            // successor.
-            successors.extend(listed.new_devices.into_iter().filter(|id| unread.contains(person_of(&id.0))));
-        }
-        let devices = self.claim_new_devices(successors).await?;
-        let listed = self.due_siblings(run).await?;
+        let (asked, mut successors, unread, mut siblings) = self.with_branches(|work| {
+            Ok((work.fork.owed.clone(), work.lost_successors(), work.owed_unread(), work.siblings_of_owed()?))
+        })?;
+        successors.truncate(if self.adds_new_devices() { LISTED_LOST_ADDITIONS } else { 0 });
+        siblings.remove(self.client_id().as_bytes());
+        let Listed { revoked, new_devices, repeatable } =
+            if successors.is_empty() && unread.is_empty() && siblings.is_empty() {
+                Listed::default()
+            } else {
+                self.list_revoked(run, &successors, OWED_DEVICES_WAIT).await?.unwrap_or_default()
+            };
+        // Such a leaf holds its person's place until the new device is added.
+        siblings.retain(|id| new_devices.iter().all(|new| person_of(&new.0) != person_of(id)));
+        successors.retain(|id| repeatable.contains(id));
+        // A member that joined after the fork trusts the gateway about the removal, and so about the successor.
+        successors.extend(new_devices.into_iter().filter(|id| unread.contains(person_of(&id.0))));
+        let devices = self.claim_new_devices(successors, OWED_DEVICES_WAIT).await?;
         self.with(|work| {
             let Work::Branching(branching) = work else { return Ok(()) };
             // The log may have advanced meanwhile.
             if let (Removals::Make, owed) = demls::owed_removals(branching, self.client_id())
+                && branching.fork.owed == asked
                 && branching.record.pending.is_none()
             {
                 let draft = work.look(|mls| {
-                    let due = common::due_leaves(mls, &listed);
+                    // Devices that have joined since the fork go too. A later removal of the last one could look like another removal of
+                    // the person, and withdraw an invitation that has followed on the lost branch.
+                    let due = common::due_leaves(
+                        mls,
+                        revoked.iter().filter(|leaf| siblings.contains(&leaf.client)),
+                    );
                     self.with_devices(mls, Draft { due, ..Draft::removing(owed) }, devices)
                 })?;
                 work.commit_draft(&draft, &self.committer(run))?;
@@ -56,20 +66,6 @@ impl GroupDriver<'_> {
             Ok(())
         })?;
         Ok(Flow::Next)
-    }
-
-    /// The due leaves of people who are owed a removal, such as those of devices that have joined since the fork. A second commit for them
-    /// would look like another removal of the person, and withdraw an invitation that has followed on the lost branch.
-    async fn due_siblings(&self, run: &Run) -> Result<Vec<common::DueLeaf>, Error> {
-        let mut siblings = self.with_branches(|work| work.siblings_of_owed())?;
-        siblings.remove(self.client_id().as_bytes());
-        if siblings.is_empty() {
-            return Ok(Vec::new());
-        }
-        let listed = self.list_revoked(run, &[]).await?.unwrap_or_default();
-        // Such a leaf holds its person's place until the new device is added.
-        siblings.retain(|id| listed.new_devices.iter().all(|new| person_of(&new.0) != person_of(id)));
-        Ok(listed.revoked.into_iter().filter(|leaf| siblings.contains(&leaf.client)).collect())
     }
 
     /// The lost additions that a running client asks its gateway about.
@@ -92,7 +88,11 @@ impl GroupDriver<'_> {
     }
 
     /// Claims KeyPackages for the devices that have one available now. A removal proceeds without the others.
-    pub(super) async fn claim_new_devices(&self, mut devices: Vec<MemberId>) -> Result<Vec<Invitee>, Error> {
+    pub(super) async fn claim_new_devices(
+        &self,
+        mut devices: Vec<MemberId>,
+        wait: Duration,
+    ) -> Result<Vec<Invitee>, Error> {
         // A device that its own person has added treats the group as accepted.
         let is_unconfirmed = self.record()?.unconfirmed;
         let is_own = |id: &MemberId| person_of(&id.0) == person_of(self.client_id().as_bytes());
@@ -106,7 +106,7 @@ impl GroupDriver<'_> {
         let key_packages = self.key_packages();
         let claim =
             key_packages.claim(&devices, self.look(MlsGroup::ciphersuite)?, self.rng().bytes(), false);
-        let claimed = timeout(GONE_WAIT, claim).await.ok().and_then(Result::ok).unwrap_or_default();
+        let claimed = timeout(wait, claim).await.ok().and_then(Result::ok).unwrap_or_default();
         let asked = claimed.into_iter().filter(|(id, _)| devices.contains(id));
         Ok(asked.map(|(client_id, key_package)| Invitee { client_id, key_package }).collect())
     }

@@ -1,6 +1,8 @@
 //! Leaves that are due for removal: their device was revoked, erased or replaced, or their person has left.
 //! The service denies them access, but only a commit removes their keys from a group.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use concordat_proto::{convert::DUE, gateway::v1::ListGoneMembersRequest};
 use group_log::GroupId;
@@ -99,7 +101,9 @@ impl GroupDriver<'_> {
         };
         run.revocation_requests += 1;
         let lost = self.lost_invitees(run)?;
-        let Some(Listed { revoked, new_devices, repeatable }) = self.list_revoked(run, &lost).await? else {
+        let Some(Listed { revoked, new_devices, repeatable }) =
+            self.list_revoked(run, &lost, GONE_WAIT).await?
+        else {
             // The request is repeated when the quorum is back.
             run.is_revocation_unanswered = true;
             if before.members == RevokedMembers::Unknown {
@@ -117,7 +121,7 @@ impl GroupDriver<'_> {
             run.log = Log::Stale;
             return Ok(Flow::Next);
         }
-        let devices = self.claim_new_devices(new_devices).await?;
+        let devices = self.claim_new_devices(new_devices, GONE_WAIT).await?;
         let built = self.with(|work| {
             if work.record.pending.is_some() {
                 return Ok(None);
@@ -126,8 +130,10 @@ impl GroupDriver<'_> {
             if due.contains(&own) {
                 return Err(Error::NotMember("this device is about to be removed from the group".into()));
             }
-            let draft =
-                work.look(|mls| self.with_devices(mls, Draft { due, ..Draft::default() }, devices))?;
+            let draft = work.look(|mls| {
+                let repeated = common::due_leaves(mls, revoked.iter().filter(|leaf| leaf.was_removed));
+                self.with_devices(mls, Draft { due, repeated, ..Draft::default() }, devices)
+            })?;
             let built =
                 if has_commit { work.commit_draft(&draft, &self.committer(run))? } else { Built::Settled };
             if let (Built::Settled, Work::Branching(work)) = (built, work)
@@ -144,7 +150,12 @@ impl GroupDriver<'_> {
     }
 
     /// `None` if a DeMLS group has to continue without a response.
-    pub(super) async fn list_revoked(&self, run: &Run, lost: &[MemberId]) -> Result<Option<Listed>, Error> {
+    pub(super) async fn list_revoked(
+        &self,
+        run: &Run,
+        lost: &[MemberId],
+        wait: Duration,
+    ) -> Result<Option<Listed>, Error> {
         let lost_invitees = lost.iter().map(|id| id.0.clone().into()).collect();
         let record = self.record()?;
         let state_id = record
@@ -159,7 +170,7 @@ impl GroupDriver<'_> {
         });
         // A gateway that has refused a message for a due leaf can name it without a quorum.
         let answer = match record.may_branch() && !run.was_refused_for_due {
-            true => match timeout(GONE_WAIT, ask).await {
+            true => match timeout(wait, ask).await {
                 Ok(answer) if !answer.as_ref().is_err_and(CallError::is_temporary) => answer,
                 _ => return Ok(None),
             },
@@ -176,13 +187,14 @@ impl GroupDriver<'_> {
         };
         let revoked = if listed.due_leaves.is_empty() {
             let others = listed.client_ids.into_iter().filter(|id| id != self.client_id().as_bytes());
-            others.map(|id| DueLeaf { client: id.into(), place: None }).collect()
+            others.map(|id| DueLeaf { client: id.into(), place: None, was_removed: false }).collect()
         } else {
             let leaves = listed.due_leaves.into_iter();
             leaves
                 .map(|due| DueLeaf {
                     client: due.client_id.into(),
                     place: Some((due.leaf_index, due.signature_key.into())),
+                    was_removed: due.was_removed,
                 })
                 .collect()
         };

@@ -65,12 +65,17 @@ pub(crate) struct DueLeaf {
     pub(crate) client: Vec<u8>,
     /// Its index and signature key. `None` means all leaves of the client: the service does not see the tree, or is too old.
     pub(crate) place: Option<(u32, Vec<u8>)>,
+    /// Removing it only repeats or completes an earlier commit.
+    pub(crate) was_removed: bool,
 }
 
 /// Those of the `listed` leaves that this state has. The service may speak of another state, where an index means another leaf.
-pub(crate) fn due_leaves(mls: &MlsGroup, listed: &[DueLeaf]) -> BTreeSet<LeafNodeIndex> {
+pub(crate) fn due_leaves<'a>(
+    mls: &MlsGroup,
+    listed: impl IntoIterator<Item = &'a DueLeaf>,
+) -> BTreeSet<LeafNodeIndex> {
     let listed: BTreeSet<_> = listed
-        .iter()
+        .into_iter()
         .map(|due| (&due.client[..], due.place.as_ref().map(|(index, key)| (*index, &key[..]))))
         .collect();
     let leaves = mls.treesync().full_leaves().filter(|(index, leaf)| {

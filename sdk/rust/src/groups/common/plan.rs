@@ -35,6 +35,8 @@ pub(crate) struct Draft {
     pub(crate) role_changes: Vec<RoleChange>,
     /// Leaves that the service says must go, whatever the roles say. The commit removes them.
     pub(crate) due: BTreeSet<LeafNodeIndex>,
+    /// The due leaves that an earlier commit has removed.
+    pub(crate) repeated: BTreeSet<LeafNodeIndex>,
     pub(crate) removes_former_leaves: bool,
     /// The Adds that other members have proposed are left out.
     pub(crate) skips_proposed_adds: bool,

@@ -36,8 +36,9 @@ pub(crate) fn build_commit(
         return Ok(None);
     };
     let epoch = opened.mls().epoch().as_u64();
-    // Further along a branch, the same leaf may belong to a new membership.
-    let repeats = plan.removes_only_owed() && current == work.record.state_id();
+    // Further along a branch, the same leaf may belong to a new membership. Only the gateway can tell.
+    let repeats = (plan.removes_only_owed() && current == work.record.state_id())
+        || (!plan.removed.is_empty() && plan.removed.keys().all(|leaf| draft.repeated.contains(leaf)));
     let flags =
         plan.flags(opened.mls()).with(if repeats { Flags::REPEATS_REMOVALS } else { Flags::default() });
     let data = match flags.encode() {

@@ -122,13 +122,13 @@ impl BranchWork<'_> {
         else {
             return Ok(Vec::new());
         };
-        let is_undone = |commit: StateId, target: &Target| {
+        let is_undone = |commit: StateId, target: &Target| -> Result<bool, Error> {
             let made = self.fork.removals.iter().filter(|removal| {
                 target.covers(&removal.member.0) && self.descends(&commit, &StateId(removal.commit))
             });
             // The other side may have replaced one of the devices since.
-            let parent = self.nodes.get(&commit).map(|node| node.parent);
-            let before = parent.and_then(|parent| self.roster(Some(parent)).ok()?).unwrap_or_default();
+            let before = self.nodes.get(&commit).map(|node| self.roster(Some(node.parent)));
+            let before = before.transpose()?.flatten().unwrap_or_default();
             let counts = |of: &&Addition| {
                 self.descends(&StateId(of.commit), &commit)
                     && (roster.contains(&of.invitee) || before.contains(&of.invitee))
@@ -136,17 +136,20 @@ impl BranchWork<'_> {
             let undoing: Option<Vec<_>> =
                 made.map(|removal| self.additions_after(removal).filter(counts).last()).collect();
             // A device that has been removed again since has a removal of its own to repeat.
-            undoing.is_some_and(|all| {
+            Ok(undoing.is_some_and(|all| {
                 all.iter().any(|of| roster.contains(&of.invitee) && self.stands(&state, of))
                     && all.iter().all(|of| self.stands(&state, of) || self.removal_after(of).is_some())
-            })
+            }))
         };
-        Ok(self.intents.keys(|intent| match (&intent.action, intent.provisional_in()) {
-            (Action::Remove(target), Some(commit)) => {
-                lost.contains(&intent.key()) && is_undone(commit, target)
+        let mut undone = Vec::new();
+        for intent in self.intents.rows().iter().filter(|intent| lost.contains(&intent.key())) {
+            if let (Action::Remove(target), Some(commit)) = (&intent.action, intent.provisional_in())
+                && is_undone(commit, target)?
+            {
+                undone.push(intent.key());
             }
-            _ => false,
-        }))
+        }
+        Ok(undone)
     }
 
     fn stands(&self, state: &State, addition: &Addition) -> bool {

@@ -58,6 +58,8 @@ pub(crate) struct Faults {
     pub(crate) old_gateway: bool,
     /// Without this, the gateway seems not to know `ListDevices` and `ListGoneMembers`.
     pub(crate) knows_devices: bool,
+    /// How long those calls take.
+    pub(crate) device_delay: Duration,
     /// How long after its call the first event of `Listen` and `WatchWelcomes` arrives.
     pub(crate) stream_delay: Duration,
     /// How long each log entry takes to arrive on `Listen`.
@@ -242,7 +244,8 @@ impl FaultyTransport {
         if !self.faults().knows_devices {
             return ready(Err(Status::unimplemented("no devices").into())).boxed();
         }
-        self.call(call)
+        let delay = self.faults().device_delay;
+        self.call(if delay.is_zero() { call } else { sleep(delay).then(|()| call).boxed() })
     }
 
     fn delayed<'a, T: Send + 'static>(&self, call: Call<'a, CallStream<T>>) -> Call<'a, CallStream<T>> {
