@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use group_log::{
     Content, EntryId, EntryKind, GroupId, StateId, View,
-    fork::{BranchEntry, BranchRefusal, ForkView, Mode, Recorded, SiteRefusal, SiteRules},
+    fork::{BranchEntry, BranchRefusal, ForkView, Mode, Recorded},
 };
 
 use super::{
@@ -108,12 +108,7 @@ impl Group {
         // What is in the queue was accepted before, whatever has happened since.
         if self.rows.arrival(&id)?.is_none() {
             if self.is_site() {
-                let rules = SiteRules::new(core.last_removal_epoch, self.keeping.branch_commits);
-                match rules.admit(&core.tree, &self.rows, promised, &entry).map_err(StoreError::from)? {
-                    Ok(()) => {}
-                    Err(SiteRefusal::Branch(refusal)) => return Err(refusal.into()),
-                    Err(refusal) => return Err(GroupError::Site(refusal)),
-                }
+                self.admit_at_site(&core, &entry).await?;
             } else {
                 core.tree.admit(&self.rows, promised, &entry).map_err(StoreError::from)??;
             }

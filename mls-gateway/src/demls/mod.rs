@@ -24,6 +24,7 @@ mod reporting;
 mod retention;
 mod salvage;
 mod sequence;
+mod site_rules;
 mod stamps;
 mod states;
 mod status;

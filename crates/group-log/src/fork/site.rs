@@ -67,6 +67,19 @@ impl SiteRules {
         promised: u64,
         entry: &BranchEntry,
     ) -> Result<Result<(), SiteRefusal>, ReadError<V::Error>> {
+        self.admit_except(tree, view, promised, entry, &BTreeSet::new())
+    }
+
+    /// Like [`SiteRules::admit`], but no message waits for the removals of the `undone` commits, whose own
+    /// branch has added those devices again.
+    pub fn admit_except<V: ForkView>(
+        &self,
+        tree: &BranchTree,
+        view: &V,
+        promised: u64,
+        entry: &BranchEntry,
+        undone: &BTreeSet<EntryId>,
+    ) -> Result<Result<(), SiteRefusal>, ReadError<V::Error>> {
         if let Err(refusal) = tree.admit(view, promised, entry)? {
             return Ok(Err(refusal.into()));
         }
@@ -106,7 +119,7 @@ impl SiteRules {
                     return Ok(Err(BranchRefusal::NotALeaf { child: *commit }.into()));
                 }
             }
-            if would_be_owed(view, removal, &branch.removed)? {
+            if !undone.contains(commit) && would_be_owed(view, removal, &branch.removed)? {
                 return Ok(Err(SiteRefusal::RemovalPending { commit: *commit }));
             }
         }

@@ -122,7 +122,8 @@ impl BranchTree {
         self.entries.iter()
     }
 
-    pub(super) fn commits(&self) -> impl Iterator<Item = (&EntryId, &BranchEntry)> {
+    /// The entries that are commits.
+    pub fn commits(&self) -> impl Iterator<Item = (&EntryId, &BranchEntry)> {
         self.commits.values().flatten().filter_map(|id| self.entries.get_key_value(id))
     }
 
