@@ -191,6 +191,11 @@ impl Queue {
         }
     }
 
+    /// These members have asked to leave, so no earlier invitation of them is made again.
+    pub(crate) fn withdraw_repetitions(&mut self, leaving: &Departed<'_>) {
+        self.withdraw(&Removal::Proposed(leaving), u64::MAX);
+    }
+
     /// Ends the stored removals that the log has made, so that a member who is invited again later stays.
     pub(crate) fn complete_removals(&mut self, departed: &Departed<'_>) {
         let is_made = |row: &StoredIntent| {

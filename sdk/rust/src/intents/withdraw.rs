@@ -63,6 +63,8 @@ pub(crate) enum Cause {
 pub(crate) enum Removal<'a> {
     /// The user has just asked for it.
     Requested(&'a Target),
+    /// The members have proposed it themselves.
+    Proposed(&'a Departed<'a>),
     /// It has happened.
     Seen(&'a Departed<'a>, Cause),
 }
@@ -80,6 +82,9 @@ pub(crate) fn withdraws(
         // Removals overtake other intents, so an earlier role would otherwise be given after the ban.
         (Removal::Requested(Target::Person(person)), Action::Roles(RoleChange::Assign(of, _))) => {
             of == person && intent.action.removes().is_none()
+        }
+        (Removal::Proposed(leaving), Action::Invite(invite)) => {
+            leaving.includes(&invite.target) && (intent.is_repeat || intent.provisional_in().is_some())
         }
         (Removal::Seen(departed, cause), Action::Invite(invite)) => {
             let is_expected = match cause {

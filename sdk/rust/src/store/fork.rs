@@ -226,10 +226,6 @@ impl ForkRecord {
         self.removals.last_mut().into_iter().for_each(|removal| removal.is_leave = true);
     }
 
-    pub(crate) fn note_addition(&mut self, member: &[u8]) {
-        self.removals.iter_mut().for_each(|removal| removal.is_undone |= removal.member.0 == member);
-    }
-
     /// Keeps the removals of such members that these commits made beyond the commits themselves.
     pub(crate) fn keep_late_removals(&mut self, commits: &[EntryId], is_meant: impl Fn(&Removal) -> bool) {
         let made = self.removals.iter().filter(|r| !r.is_undone && commits.contains(&EntryId(r.commit)));

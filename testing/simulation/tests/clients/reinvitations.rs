@@ -509,15 +509,8 @@ fn a_new_device_ashore_does_not_withdraw_the_new_invitation() {
 #[test]
 fn a_removal_that_is_repeated_further_along_a_new_branch_does_not_withdraw_the_invitation() {
     simulate_with_a_site(async |service| {
-        let story = Story::with_two_devices(service, false).await;
+        let story = invited_again(service).await;
         let (remover, id) = (&story.members[EVE], &story.id);
-        let [ann, _, dee, eve, ..] = &handles(&story.members, id)[..] else { panic!() };
-        eve.remove(&["bob"]).await.unwrap();
-        story.finish(&[DEE]).await;
-        dee.invite(&["bob"]).await.unwrap();
-        story.finish(&[BOB, EVE]).await;
-        ann.update().await.unwrap();
-
         // Eve renews her keys when her branch has lost. The site accepts that, because the log does not owe the removal yet.
         let running = remover.start();
         heal_until_reported(service, id).await;
@@ -532,6 +525,123 @@ fn a_removal_that_is_repeated_further_along_a_new_branch_does_not_withdraw_the_i
         story.reconnect().await;
         story.settle().await;
         assert!(story.has_bob(ANN));
+    });
+}
+
+/// Eve has removed Bob aboard, Dee has invited him again, and Ann has made a commit ashore.
+async fn invited_again(service: &Service) -> Story<'_> {
+    let story = Story::with_two_devices(service, false).await;
+    let [ann, _, dee, eve, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+    eve.remove(&["bob"]).await.unwrap();
+    story.finish(&[DEE]).await;
+    dee.invite(&["bob"]).await.unwrap();
+    story.finish(&[BOB, EVE]).await;
+    ann.update().await.unwrap();
+    story
+}
+
+/// The line returns briefly, and both sides repeat the removal and the invitation. Then `removed` is removed aboard, or else Bob leaves.
+/// After the heal, `first` writes before anybody else has caught up.
+async fn exit_during_a_second_cut(service: &Service, removed: Option<&str>, first: usize) {
+    let story = invited_again(service).await;
+    let groups = handles(&story.members, &story.id);
+    heal_until_reported(service, &story.id).await;
+    sleep(Duration::from_secs(10)).await;
+    story.cut().await;
+    story.finish(&[DEE, EVE, BOB, SPARE]).await;
+    story.run(CID).await;
+    assert!(story.has(EVE, SPARE) && story.has(CID, SPARE));
+    match removed {
+        Some(removed) => drop(groups[EVE].remove(&[removed]).await.unwrap()),
+        None => {
+            groups[BOB].leave().await.unwrap();
+            story.finish(&[DEE]).await;
+            groups[DEE].update().await.unwrap();
+        }
+    }
+    story.finish(&[DEE, EVE]).await;
+    story.reconnect().await;
+    story.finish(&[first]).await;
+    say(&groups[first], "first").await;
+    assert!(!story.has(first, SPARE));
+    story.settle().await;
+    assert_eq!((story.has_bob(ANN), story.has(ANN, SPARE)), (removed == Some("bob;device=spare"), false));
+    assert!(!shows(&groups[SPARE], "first") && !shows(&groups[SPARE], "after"));
+}
+
+#[test]
+fn a_removal_during_a_second_cut_outlasts_the_repetitions_ashore() {
+    simulate_with_a_site(async |service| exit_during_a_second_cut(service, Some("bob"), EVE).await);
+}
+
+#[test]
+fn leaving_during_a_second_cut_outlasts_the_repetitions_ashore() {
+    simulate_with_a_site(async |service| exit_during_a_second_cut(service, None, DEE).await);
+}
+
+#[test]
+fn one_devices_removal_during_a_second_cut_outlasts_the_repetitions_ashore() {
+    simulate_with_a_site(async |service| {
+        exit_during_a_second_cut(service, Some("bob;device=spare"), DEE).await
+    });
+}
+
+#[test]
+fn a_proposal_to_leave_ashore_withdraws_the_invitation() {
+    simulate_with_a_site(async |service| {
+        let story = invited_again(service).await;
+        story.visit_ashore(SPARE).await;
+        handles(&story.members, &story.id)[SPARE].leave().await.unwrap();
+        story.reconnect().await;
+        story.settle().await;
+        assert!(!story.has_bob(ANN) && !story.has(ANN, SPARE));
+    });
+}
+
+#[test]
+fn a_remover_who_visits_ashore_keeps_the_invitation_although_one_device_was_removed_there() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [_, _, dee, eve, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+        eve.remove(&["bob"]).await.unwrap();
+        story.finish(&[DEE]).await;
+        dee.invite(&["bob"]).await.unwrap();
+        story.finish(&[EVE]).await;
+        story.remove(ANN, SPARE).await;
+        story.visit_ashore(EVE).await;
+        assert_only_the_other_device_returns(&story, SPARE).await;
+    });
+}
+
+/// The line breaks again when the site has Ann's commit, and before it has reported its branch. Returns whether Bob's message is accepted.
+async fn write_after_a_short_contact(story: &Story<'_>) -> bool {
+    let bob = &story.members[BOB];
+    let (running, seq) = (bob.start(), story.service.log(&story.id).len() as u64);
+    story.service.world.wire().mend_all();
+    until("Bob has read Ann's commit", || bob.group(&story.id).unwrap().seq >= seq).await;
+    story.cut().await;
+    running.stop().await;
+    assert_eq!(story.service.marks(&story.id).0, 0);
+    bob.send(&story.id, "aboard").await.is_ok()
+}
+
+#[test]
+fn a_removal_that_its_branch_has_undone_holds_no_message_after_a_short_contact() {
+    simulate_with_a_site(async |service| {
+        let story = invited_again(service).await;
+        assert!(write_after_a_short_contact(&story).await);
+        story.reconnect().await;
+        story.settle().await;
+        assert!(story.has_bob(ANN));
+    });
+}
+
+#[test]
+fn a_second_removal_holds_messages_after_a_short_contact() {
+    simulate_with_a_site(async |service| {
+        let story = invited_again(service).await;
+        story.remove_bob(EVE).await;
+        assert!(!write_after_a_short_contact(&story).await);
     });
 }
 

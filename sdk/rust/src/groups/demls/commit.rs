@@ -36,8 +36,9 @@ pub(crate) fn build_commit(
         return Ok(None);
     };
     let epoch = opened.mls().epoch().as_u64();
+    let is_at_head = current == work.record.state_id();
     // Further along a branch, the same leaf may belong to a new membership. Only the gateway can tell.
-    let repeats = (plan.removes_only_owed() && current == work.record.state_id())
+    let repeats = (plan.removes_only_owed() && is_at_head)
         || (!plan.removed.is_empty() && plan.removed.keys().all(|leaf| draft.repeated.contains(leaf)));
     let flags =
         plan.flags(opened.mls()).with(if repeats { Flags::REPEATS_REMOVALS } else { Flags::default() });
@@ -88,7 +89,7 @@ pub(crate) fn build_commit(
     }
     if removes {
         work.note_repetitions(state.into(), &current, flags);
-        work.cancel_adds(&Roster::of(opened.mls()), own.next.mls(), flags, true)?;
+        work.cancel_adds(&Roster::of(opened.mls()), own.next.mls(), flags, is_at_head)?;
     }
     if let Some(by) = opened.mls().own_leaf_node().filter(|_| !pending.recipients.is_empty()) {
         work.note_additions(state, &MemberKey::of(by), &Roster::of(opened.mls()), own.next.mls());

@@ -67,11 +67,13 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
             work.owe(&followed.owed_leaves)?;
             let unowed = work.unowed_removals(ids)?;
             work.note_late_removals(ids, |removal| unowed.contains(removal))?;
+            work.note_overtaken_removals(&at.state, ids, me)?;
             work.note_lost_additions(ids, me)?;
         }
         Item::Mark(Mark::Late { ids }) => {
             put_aside(work, entry, ids, Recorded { is_late: true, ..recorded }, me)?;
             work.note_late_removals(ids, |_| true)?;
+            work.note_overtaken_removals(&at.state, ids, me)?;
             work.note_lost_additions(ids, me)?;
         }
         Item::Mark(Mark::Stable { position }) => work.settle_up_to(*position)?,
@@ -226,6 +228,7 @@ fn stand_at_head(
     work.keep_owing(&opened, at.state);
     work.forget_lost_additions(opened.mls());
     work.forget_late_removals(opened.mls());
+    work.note_overtaken_removals(&at.state, &[], me)?;
     work.events.push(EventKind::EpochChanged { seq, epoch: at.epoch, state_id: at.state, authenticator, by });
     if !ahead {
         work.propose_again();

@@ -1,16 +1,16 @@
 //! Removals that the log has recorded as `Late`. The cluster does not enforce those, so a member that has read one sends nothing until it is
 //! made again: its messages from that branch were not written for the removed member.
 
-use group_log::{EntryId, StateId};
+use group_log::{ClientId, EntryId, StateId, person::person_of};
 use openmls::prelude::MlsGroup;
 
 use super::work::BranchWork;
 use crate::{
     error::Error,
     groups::common::roles,
-    intents::Removals,
+    intents::{Action, Origin, Removals, Target},
     model::{Intent, MemberId, Roster},
-    store::{Removal, Status},
+    store::{Removal, Status, branch_entries::KnownEntry},
 };
 
 /// What this client has to do about late removals before it sends, and whom they name. If the roles do not let it remove them, it waits for
@@ -67,6 +67,77 @@ impl BranchWork<'_> {
             }
         }
         Ok(unowed)
+    }
+
+    /// Whether the log has removed `member` since the branch of `lost` forks, but only to repeat what a branch did.
+    pub(super) fn is_only_repeated_since(&self, member: &MemberId, lost: &Removal) -> bool {
+        let lost = StateId(lost.commit);
+        let since = self.fork.removals.iter().filter(|of| {
+            of.member == *member
+                && self.is_in_log(&StateId(of.commit))
+                && !self.descends(&lost, &StateId(of.commit))
+        });
+        since.map(|of| of.was_owed).min() == Some(true)
+    }
+
+    /// The log has repeated an earlier removal of a member, and then the addition that followed. That does not undo a removal which the log
+    /// did not have yet: one on a branch that it has left behind, or among the entries that are `marked` now.
+    pub(super) fn note_overtaken_removals(
+        &mut self,
+        head: &StateId,
+        marked: &[EntryId],
+        me: &ClientId,
+    ) -> Result<(), Error> {
+        let is_overtaken = |removal: &&Removal| {
+            let commit = StateId(removal.commit);
+            let is_new =
+                |node: &KnownEntry| (node.processed && node.verdict.is_none()) || marked.contains(&node.id);
+            !(removal.was_owed || removal.is_undone)
+                && self.nodes.get(&commit).is_some_and(is_new)
+                && !self.descends(&commit, head)
+                && self.is_only_repeated_since(&removal.member, removal)
+                && self.additions_after(removal).next().is_none()
+        };
+        let overtaken: Vec<_> = self.fork.removals.iter().filter(is_overtaken).cloned().collect();
+        if overtaken.is_empty() || !self.states.contains(head) {
+            return Ok(());
+        }
+        let opened = self.open(head)?;
+        let (roster, me) = (Roster::of(opened.mls()), MemberId(me.as_bytes().to_vec()));
+        for removal in overtaken {
+            let (commit, person) = (StateId(removal.commit), person_of(&removal.member.0));
+            // Anybody may have committed a member's own proposal. The new leaf takes the right to remove.
+            let by = if removal.is_leave { &me } else { &removal.by };
+            if person_of(&by.0) != person && self.was_removed_since(&by.0, &commit)? {
+                continue;
+            }
+            // The person may have brought in other devices meanwhile.
+            let is_whole = self
+                .roster(Some(commit))?
+                .is_some_and(|after| after.ids().iter().all(|id| person_of(id) != person))
+                && !self.fork.additions.iter().any(|of| {
+                    person_of(&of.invitee.member) == person && self.descends(&StateId(of.commit), &commit)
+                });
+            let devices = roster
+                .ids()
+                .into_iter()
+                .filter(|id| *id == removal.member.0 || (is_whole && person_of(id) == person));
+            for member in devices.map(|id| MemberId(id.to_vec())).filter(|member| *member != me) {
+                let is_known =
+                    self.fork.late_removals.iter().any(|late| late.by == *by && late.member == member);
+                if !is_known && self.is_due(opened.mls(), by, &member) {
+                    if *by == me {
+                        self.push_intents(
+                            Origin::Upkeep,
+                            false,
+                            vec![Action::Remove(Target::Device(member.clone()))],
+                        );
+                    }
+                    self.fork.late_removals.push(Removal { by: by.clone(), member, ..removal.clone() });
+                }
+            }
+        }
+        Ok(())
     }
 
     /// This client has left the branch that ends in `from`. The log does not have it yet, and may record it as late.

@@ -84,14 +84,14 @@ impl BranchWork<'_> {
         self.fork.removals.iter().filter(|removal| removal.member.0 == addition.invitee.member).any(
             |removal| {
                 let removed = StateId(removal.commit);
-                (removal.was_owed || self.is_dead(&removed))
+                (removal.was_owed || !self.is_in_log(&removed))
                     && self.descends(&StateId(addition.commit), &removed)
             },
         )
     }
 
     /// The accepted commits that have brought a removed client back on the same branch.
-    fn additions_after<'w>(&'w self, removal: &'w Removal) -> impl Iterator<Item = &'w Addition> {
+    pub(super) fn additions_after<'w>(&'w self, removal: &'w Removal) -> impl Iterator<Item = &'w Addition> {
         self.fork.additions.iter().filter(move |addition| {
             let added = StateId(addition.commit);
             addition.invitee.member == removal.member.0
@@ -178,6 +178,18 @@ impl BranchWork<'_> {
                         || self.descends(&StateId(removal.commit), &commit))
             })
         };
+        let (withdrawn, remaining): (Vec<_>, Vec<_>) =
+            self.replaced_by(commit, target).partition(|replaced| {
+                self.fork.removals.iter().any(|later| {
+                    later.member == replaced.member
+                        && !later.was_owed
+                        && later.commit != commit.0
+                        && self.descends(&StateId(later.commit), &commit)
+                })
+            });
+        if !withdrawn.is_empty() {
+            return Some(remaining.iter().map(|replaced| replaced.member.clone()).collect());
+        }
         let added = self
             .fork
             .additions
@@ -194,6 +206,12 @@ impl BranchWork<'_> {
             || (!remaining.is_empty() && self.fork.removals.iter().any(is_of_another_device))
             || remaining.iter().any(|of| of.is_new_device && self.follows_removal(of)))
         .then(|| remaining.iter().map(|of| MemberId(of.invitee.member.clone())).collect())
+    }
+
+    /// The devices that an invitation has given new leaves. They keep their keys, so they are not among the additions.
+    fn replaced_by<'w>(&'w self, commit: StateId, target: &'w Target) -> impl Iterator<Item = &'w Removal> {
+        let removed = self.fork.removals.iter().filter(move |removal| removal.commit == commit.0);
+        removed.filter(|removal| removal.is_undone && target.covers(&removal.member.0))
     }
 
     fn removal_after<'w>(&'w self, addition: &'w Addition) -> Option<&'w Removal> {

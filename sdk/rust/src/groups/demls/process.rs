@@ -10,7 +10,7 @@ use crate::{
     demls::{DemlsError, DemlsGroup, DemlsMessage, Processed, StagedDemlsCommit, states::StateChange},
     error::Error,
     event::EventKind,
-    groups::common::{changes::check_sender, identity::client_id_of, keeps_a_leaf, roles},
+    groups::common::{changes::check_sender, identity::client_id_of, keeps_a_leaf, leaving_clients, roles},
     model::{MemberKey, Place, Roster},
     store::{branch_entries::KnownEntry, changes},
 };
@@ -191,7 +191,14 @@ impl BranchWork<'_> {
         }
         for add in staged.commit().add_proposals() {
             let added = client_id_of(add.add_proposal().key_package().leaf_node().credential());
-            self.fork.note_addition(added);
+            for index in 0..self.fork.removals.len() {
+                let removal = &self.fork.removals[index];
+                let undoes = removal.member.0 == added
+                    && (removal.commit == made.id.0
+                        || self.descends(&made.parent, &StateId(removal.commit))
+                        || !self.is_only_repeated_since(&removal.member, removal));
+                self.fork.removals[index].is_undone |= undoes;
+            }
         }
     }
 
@@ -236,7 +243,11 @@ impl BranchWork<'_> {
                     self.store_again(made.parent, parent)?;
                 }
                 Ok(Processed::Proposal(proposal)) if !is_application => {
+                    let leaving = leaving_clients(parent.mls());
                     parent.accept_proposal(*proposal)?;
+                    for leaver in leaving_clients(parent.mls()).iter().filter(|id| !leaving.contains(id)) {
+                        self.cancel_adds_of_leaver(parent.mls(), leaver);
+                    }
                     self.store_again(made.parent, parent)?;
                 }
                 // One's own that is known was taken in before: this state is an old copy.

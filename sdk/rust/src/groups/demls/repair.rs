@@ -190,6 +190,20 @@ impl BranchWork<'_> {
         Ok(())
     }
 
+    /// A member has proposed to leave `state`. The commit for that may be one for owed removals, which cancels no invitation.
+    pub(super) fn cancel_adds_of_leaver(&mut self, state: &MlsGroup, leaver: &[u8]) {
+        // The proposal may repeat one on a lost branch, which the invitation has followed.
+        let has_left = self.fork.removals.iter().any(|removal| {
+            removal.is_leave && removal.member.0 == leaver && !self.is_in_log(&StateId(removal.commit))
+        });
+        let roster = Roster::of(state);
+        let (before, mut after) = (roster.ids(), roster.ids());
+        after.remove(leaver);
+        if let Some(departed) = Departed::between(&before, &after).filter(|_| !has_left) {
+            self.intents.withdraw_repetitions(&departed);
+        }
+    }
+
     /// The log has gone from the state `before` to `head`: ends the stored removals that this has made.
     pub(super) fn complete_removals(&mut self, before: StateId, head: StateId) -> Result<(), Error> {
         if self.intents.open().any(|intent| matches!(intent.action, Action::Remove(_) | Action::Invite(_)))

@@ -262,6 +262,10 @@ impl<'a> BranchWork<'a> {
         std::iter::successors(Some(*state), |at| self.nodes.get(at).map(|node| node.parent))
     }
 
+    pub(super) fn is_in_log(&self, state: &StateId) -> bool {
+        self.nodes.get(state).and_then(|node| node.verdict).is_some_and(|verdict| !verdict.dead)
+    }
+
     /// The log says that the state, or one it comes from, has lost.
     pub(super) fn is_dead(&self, state: &StateId) -> bool {
         self.lost_by(state).next().is_some()
