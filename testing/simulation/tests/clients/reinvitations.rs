@@ -552,7 +552,7 @@ async fn exit_during_a_second_cut(service: &Service, removed: Option<&str>, firs
     story.run(CID).await;
     assert!(story.has(EVE, SPARE) && story.has(CID, SPARE));
     match removed {
-        Some(removed) => drop(groups[EVE].remove(&[removed]).await.unwrap()),
+        Some(removed) => groups[EVE].remove(&[removed]).await.unwrap(),
         None => {
             groups[BOB].leave().await.unwrap();
             story.finish(&[DEE]).await;
