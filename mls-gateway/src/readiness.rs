@@ -113,7 +113,7 @@ pub(crate) fn watch_storage(
     }
 }
 
-/// Bytes of a volume.
+/// Bytes or inodes of a volume.
 pub(crate) struct Space {
     pub free: u64,
     pub total: u64,
@@ -129,6 +129,12 @@ impl Space {
         let stat = rustix::fs::statvfs(directory)?;
         let [free, total] = [stat.f_bavail, stat.f_blocks].map(|blocks| blocks.saturating_mul(stat.f_frsize));
         Ok(Self { free, total })
+    }
+
+    /// Both are 0 on a file system that has no such limit.
+    pub(crate) fn inodes_of(directory: &std::path::Path) -> io::Result<Self> {
+        let stat = rustix::fs::statvfs(directory)?;
+        Ok(Self { free: stat.f_favail, total: stat.f_files })
     }
 }
 

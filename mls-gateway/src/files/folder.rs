@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{
     CHUNK_BYTES, Chunks,
     backend::{Backend, Listed, Listing},
-    blocking,
+    blocking, volume,
 };
 
 pub(super) struct Folder(pub(super) PathBuf);
@@ -56,6 +56,7 @@ impl Folder {
         // Any of the folders above it may be new, including this one.
         let (path, folders) = (self.0.join(key), key.split('/').count() + 1);
         blocking(move || {
+            volume::check_inodes(&path)?;
             if unless_missing(make(&path))?.is_none() {
                 path.parent().map(fs::create_dir_all).transpose()?;
                 make(&path)?;

@@ -88,6 +88,9 @@ impl<S: Service<Request<Body>, Response = Response<Body>, Error: 'static>> Servi
             return Either::Left(self.inner.call(request));
         }
         let FilesLayer { files, admission } = self.layer.clone();
+        // Over HTTP/2, a body would be a protocol error.
+        let is_head = request.method() == Method::HEAD;
+        let body = move |body| if is_head { Body::empty() } else { body };
         let served = async move {
             if let Some(refreshed) = admission.refresh(request.headers()) {
                 refreshed.await;
@@ -100,7 +103,7 @@ impl<S: Service<Request<Body>, Response = Response<Body>, Error: 'static>> Servi
             };
             files.ok_or_else(off)?.serve(request, Some(caller)).await
         };
-        Either::Right(served.map(|served| Ok(respond(served))).boxed())
+        Either::Right(served.map(move |served| Ok(respond(served).map(body))).boxed())
     }
 }
 

@@ -27,6 +27,7 @@ mod store;
 mod sweep;
 mod throttle;
 mod transfer;
+mod volume;
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 

@@ -27,7 +27,7 @@ pub(super) const EXPECTED: &str = "expected";
 const MAGIC: &[u8; 8] = b"CCDTFIL1";
 pub(super) const HEADER_BYTES: u64 = 48;
 /// What the smallest file counts as, which bounds the number of files.
-const COST_MIN: u64 = 16 * 1024;
+pub(super) const COST_MIN: u64 = 16 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {

@@ -37,7 +37,7 @@ impl Refusal {
     }
 
     pub(super) fn not_found() -> Self {
-        let message = "no store has this file: a site may not have sent it yet, or it expired long ago; try again later, or ask its sender";
+        let message = "no store has this file: a site may not have sent it yet, its store has been disconnected for long, or it expired long ago; try again later, or ask its sender";
         Self::new(404, "NOT_FOUND", message)
     }
 

@@ -7,7 +7,7 @@ use std::{
     ops::Range,
     os::unix::fs::FileExt,
     path::{self, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -29,13 +29,12 @@ use super::{
     ledger::{Account, LISTING_TTL, Ledger, Reservation},
     record::{DELETED, EXPECTED, FILES, HEADER_BYTES, OWNERS, Record, SHARED, key},
     refusal::Refusal,
+    volume,
 };
-use crate::{delivery::Delivery, identity::Restrictions, readiness::Space};
+use crate::{delivery::Delivery, identity::Restrictions};
 
 const SPOOL: &str = "spool";
 const PERSON_BYTES: u64 = 1 << 30;
-/// Files leave this much of a disk free, or half of a small one. That is at least twice what messages need.
-const DISK_RESERVE_BYTES: u64 = 1 << 30;
 const FIRST_COUNT_WAIT: Duration = Duration::from_secs(10);
 
 /// What is known about a hash. `T` says how to read the file.
@@ -70,6 +69,8 @@ pub(super) struct Store {
     pub(super) ledger: Arc<Ledger>,
     /// Cancelled once the ledger knows the store's size.
     pub(super) counted: CancellationToken,
+    /// How many deleted hashes it remembers: those of the last sweep, and those that this gateway has added since.
+    pub(super) deleted: AtomicU64,
     /// Files that a site has yet to send. They do not expire.
     pub(super) unsent: Mutex<HashSet<Hash>>,
     /// All other files of a site are copies. It can drop them, and only their region says whether they are deleted.
@@ -79,11 +80,6 @@ pub(super) struct Store {
     /// By the first byte of a hash, held while a file is added or deleted.
     pub(super) adding: Vec<tokio::sync::Mutex<()>>,
     _temporary: Option<TempDir>,
-}
-
-/// Of the volume that has or will have this folder. Folders are created when they are needed, so that a gateway starts on a full disk.
-fn space(folder: &path::Path) -> io::Result<Space> {
-    Space::of(folder.ancestors().find(|folder| folder.exists()).unwrap_or(folder))
 }
 
 /// Deletes only temporary files, in case the operator's folder had another `spool`.
@@ -109,7 +105,7 @@ impl Store {
                     (&delivery.cluster.region, &delivery.cluster.site, &bucket.endpoint, &bucket.name);
                 (Box::new(Bucket::open(bucket)?), digest(format!("{place:?}").as_bytes()).to_vec(), u64::MAX)
             }
-            None => (Box::new(Folder(folder.clone())), Vec::new(), space(&folder)?.total / 2),
+            None => (Box::new(Folder(folder.clone())), Vec::new(), volume::total_bytes(&folder)? / 2),
         };
         let limit = config.store_bytes.unwrap_or(limit);
         Ok(Some(Self {
@@ -119,6 +115,7 @@ impl Store {
             lifetime: config.lifetime,
             ledger: Ledger::new(limit, config.person_bytes.unwrap_or(PERSON_BYTES.min(limit / 4))),
             counted: CancellationToken::new(),
+            deleted: AtomicU64::default(),
             unsent: Mutex::default(),
             is_site: delivery.cluster.uplink().is_some() && delivery.demls.is_some(),
             restrictions: Arc::clone(&delivery.restrictions),
@@ -242,8 +239,7 @@ impl Store {
 
     async fn disk_room(&self) -> io::Result<u64> {
         let folder = self.local.0.clone();
-        let Space { free, total } = blocking(move || space(&folder)).await?;
-        Ok(free.saturating_sub(DISK_RESERVE_BYTES.min(total / 2)))
+        blocking(move || volume::room(&folder)).await
     }
 
     async fn reserve_free(&self, record: &Record, person: Account) -> Result<Reservation, Refusal> {

@@ -3,28 +3,41 @@
 use std::{
     collections::{BTreeMap, HashMap},
     io,
+    sync::atomic::Ordering::Relaxed,
     time::Duration,
 };
 
 use futures::TryStreamExt;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     Hash,
     damage::is_damage,
-    record::{ANNOUNCED, DELETED, EXPECTED, EXPIRED, FILES, OWNERS, Record, SHARED, key, parse_hash},
+    record::{
+        ANNOUNCED, COST_MIN, DELETED, EXPECTED, EXPIRED, FILES, OWNERS, Record, SHARED, key, parse_hash,
+    },
     store::Store,
 };
 
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(900);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A deleted or announced hash is remembered for the lifetime of files, and at least this long.
 const REMEMBERED_MIN: Duration = Duration::from_secs(24 * 3600);
+/// For a store without a limit, whose sweeps still have to list them.
+const DELETED_MAX: u64 = 1 << 20;
 /// After more erasures at once, as at a start, one listing of the store is cheaper than one for each person.
 const LISTINGS_MAX: usize = 64;
 /// The oldest copies that an eviction considers. Even the smallest make room for the largest file.
 const EVICTED_MAX: usize = 4096;
+
+/// The result of listing and deleting files.
+struct Swept {
+    kept_bytes: u64,
+    /// Why a file could not be deleted.
+    failure: Option<io::Error>,
+}
 
 impl Store {
     pub(super) async fn keep_sweeping(&self) {
@@ -38,28 +51,42 @@ impl Store {
         }
     }
 
-    /// Deletes an erased person's files without waiting for the next sweep, which also makes up for a failure here.
+    /// Deletes an erased person's files without waiting for the next sweep.
     pub(super) async fn keep_erasing(&self) {
-        let mut handled = HashMap::new();
+        let (mut handled, mut pause) = (HashMap::new(), INTERVAL_MIN);
         loop {
             let (last, erased) = (self.restrictions.last(), self.restrictions.erased());
             let new =
                 erased.iter().filter(|(person, incarnation)| handled.get(*person) != Some(*incarnation));
             let prefixes = Vec::from_iter(new.map(|(person, _)| key(OWNERS, person)));
+            let mut failure = None;
             for prefix in if prefixes.len() > LISTINGS_MAX { vec![OWNERS.to_owned()] } else { prefixes } {
-                if let Err(error) = self.sweep(&prefix).await {
-                    tracing::warn!(%error, "cannot delete the attachments of an erased person yet");
-                }
+                failure = self.sweep(&prefix).await.map_or_else(Some, |swept| swept.failure).or(failure);
             }
-            if handled != erased
-                && let Err(error) = self.sweep_marks(ANNOUNCED).await
-            {
-                tracing::warn!(%error, "cannot delete the announced attachments of an erased person yet");
+            if handled != erased {
+                failure = self.sweep_marks(ANNOUNCED, self.remembered_for()).await.err().or(failure);
             }
-            handled = erased;
             sleep(INTERVAL_MIN).await;
-            self.restrictions.reached(last + 1).await;
+            let next = self.restrictions.reached(last + 1);
+            if let Some(error) = failure {
+                tracing::warn!(%error, "cannot delete the attachments of an erased person yet");
+                _ = timeout(pause, next).await;
+                pause = RETRY_PAUSE_MAX.min(2 * pause);
+            } else {
+                (handled, pause) = (erased, INTERVAL_MIN);
+                next.await;
+            }
         }
+    }
+
+    fn remembered_for(&self) -> Duration {
+        self.lifetime.max(REMEMBERED_MIN)
+    }
+
+    /// Deleted hashes count against no quota. Once they are many, the store adds none that a person could add without end: those of
+    /// accounts that are erased again and again, and those of several short retention times.
+    fn has_many_deleted(&self) -> bool {
+        self.deleted.load(Relaxed) >= DELETED_MAX.min(self.ledger.store_limit / COST_MIN / 4)
     }
 
     async fn sweep_all(&self) -> io::Result<()> {
@@ -68,40 +95,49 @@ impl Store {
             self.count(None, Duration::ZERO).await?;
             self.counted.cancel();
         }
-        self.ledger.recount(None, self.sweep(OWNERS)).await?;
-        for prefix in [DELETED, EXPIRED, EXPECTED, ANNOUNCED] {
-            self.sweep_marks(prefix).await?;
+        let sweeping = async {
+            let Swept { kept_bytes, failure } = self.sweep(OWNERS).await?;
+            if let Some(error) = failure {
+                tracing::warn!(%error, "cannot delete some attachments; the next sweep tries again");
+            }
+            Ok::<_, io::Error>(kept_bytes)
+        };
+        self.ledger.recount(None, sweeping).await?;
+        let deleted_for = if self.has_many_deleted() { self.lifetime } else { self.remembered_for() };
+        self.deleted.store(self.sweep_marks(DELETED, deleted_for).await?, Relaxed);
+        self.sweep_marks(EXPIRED, deleted_for).await?;
+        for prefix in [EXPECTED, ANNOUNCED] {
+            self.sweep_marks(prefix, self.remembered_for()).await?;
         }
         Ok(())
     }
 
-    async fn sweep_marks(&self, prefix: &str) -> io::Result<()> {
-        let mut listing = self.backend.list(prefix);
+    /// Returns the number of marks that stay.
+    async fn sweep_marks(&self, prefix: &str, age_max: Duration) -> io::Result<u64> {
+        let (mut listing, mut kept) = (self.backend.list(prefix), 0);
         while let Some(listed) = listing.try_next().await? {
             let is_ours = listed.key.split('/').nth(1).and_then(parse_hash::<32>).is_some();
             let is_erased = Record::from_key_in(&listed.key).is_some_and(|upload| self.is_erased(&upload));
-            if is_ours && (is_erased || self.age(listed.modified_ms) > self.lifetime.max(REMEMBERED_MIN)) {
+            if is_ours && (is_erased || self.age(listed.modified_ms) > age_max) {
                 self.backend.delete(&listed.key).await?;
+            } else {
+                kept += 1;
             }
         }
-        Ok(())
+        Ok(kept)
     }
 
-    /// Returns the size of the files that stay.
-    async fn sweep(&self, prefix: &str) -> io::Result<u64> {
-        let (mut listing, mut kept, mut failure) = (self.backend.list(prefix), 0, None);
+    async fn sweep(&self, prefix: &str) -> io::Result<Swept> {
+        let (mut listing, mut kept_bytes, mut failure) = (self.backend.list(prefix), 0, None);
         while let Some(listed) = listing.try_next().await? {
             let Some(record) = Record::from_owner_key(&listed.key) else { continue };
             if !self.is_over(&record)
                 || self.delete(&record).await.map_err(|error| failure = Some(error)).is_err()
             {
-                kept += record.cost();
+                kept_bytes += record.cost();
             }
         }
-        if let Some(error) = failure {
-            tracing::warn!(%error, "cannot delete some attachments; the next sweep tries again");
-        }
-        Ok(kept)
+        Ok(Swept { kept_bytes, failure })
     }
 
     /// Drops a site's oldest copies to free `bytes`, and some more so that the next files need no listing. Drops none if all are too few.
@@ -194,7 +230,8 @@ impl Store {
 
     /// Only a file's region remembers what was deleted.
     async fn remember(&self, upload: &Record, header: Option<&Record>) -> io::Result<()> {
-        if self.is_site {
+        let is_erased_again = upload.incarnation > 0 && self.is_erased(upload);
+        if self.is_site || (is_erased_again && self.has_many_deleted()) {
             return Ok(());
         }
         if let Some(Record { hash, stored_ms, .. }) = header {
@@ -204,6 +241,7 @@ impl Store {
             self.backend
                 .write(&key(DELETED, hash), former.unwrap_or(*stored_ms).to_be_bytes().into())
                 .await?;
+            self.deleted.fetch_add(1, Relaxed);
         }
         if self.is_erased(upload) { Ok(()) } else { self.backend.mark(&upload.expired_key()).await }
     }

@@ -12,7 +12,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{POLL_INTERVAL, Site, pace::Pace, retry_pause};
+use super::{POLL_INTERVAL, Site, TURN_PARTS, Turn, pace::Pace, retry_pause, turn_order};
 use crate::files::{
     Files, Hash,
     backend::Backend,
@@ -27,6 +27,8 @@ use crate::files::{
 const WANTED: &str = "wanted";
 const WANTED_MAX: usize = 4096;
 const PERSON_WANTED_MAX: usize = 256;
+/// Of the people who ask for a file after the first, this many lend it their turns.
+const FURTHER_READERS_MAX: usize = 16;
 /// A reader waits this long, which is enough on a fast line.
 const READER_WAIT: Duration = Duration::from_secs(2);
 /// For this long, readers get the cluster's last refusal without another request over the line.
@@ -38,6 +40,8 @@ const FAILURES_MAX: u32 = 12;
 
 struct Want {
     reader: Digest,
+    /// Or the file would wait for the first reader's other files.
+    further_readers: Vec<Digest>,
     not_before: Instant,
     failures: u32,
     /// The site's other gateways leave the file to this one.
@@ -50,12 +54,17 @@ impl Want {
     fn new(reader: Digest) -> Self {
         Self {
             reader,
+            further_readers: Vec::new(),
             not_before: Instant::now(),
             failures: 0,
             is_claimed: false,
             was_damaged: false,
             ended: CancellationToken::new(),
         }
+    }
+
+    fn readers(&self) -> impl Iterator<Item = Digest> {
+        self.further_readers.iter().copied().chain([self.reader])
     }
 }
 
@@ -112,19 +121,24 @@ impl Wanted {
             return Err(Refusal::rate(limit, 60));
         }
         self.added.notify_one();
-        Ok((is_new, files.entry(*hash).or_insert_with(|| Want::new(*reader)).ended.clone()))
+        let want = files.entry(*hash).or_insert_with(|| Want::new(*reader));
+        if want.further_readers.len() < FURTHER_READERS_MAX && want.readers().all(|known| known != *reader) {
+            want.further_readers.push(*reader);
+        }
+        Ok((is_new, want.ended.clone()))
     }
 
     fn update<T>(&self, hash: &Hash, change: impl FnOnce(&mut Want) -> T) -> Option<T> {
         self.files.lock().get_mut(hash).map(change)
     }
 
-    /// Readers take turns, in the order of their digests, so that one person's many requests do not hold up the others.
+    /// The reader whose turn it is, with their oldest request.
     fn next(&self, last_reader: Digest) -> Option<(Hash, Digest)> {
         let (files, now) = (self.files.lock(), Instant::now());
         let due = files.iter().filter(|(_, want)| want.not_before <= now);
-        due.min_by_key(|(_, want)| (want.reader <= last_reader, want.reader, want.not_before))
-            .map(|(hash, want)| (*hash, want.reader))
+        due.flat_map(|(hash, want)| want.readers().map(move |reader| (*hash, reader, want.not_before)))
+            .min_by_key(|(_, reader, since)| (turn_order(*reader, last_reader), *since))
+            .map(|(hash, reader, _)| (hash, reader))
     }
 }
 
@@ -161,7 +175,11 @@ impl Site {
                 continue;
             };
             last_reader = reader;
-            if let Err(refusal) = self.fetch(files, &hash, &mut pace).await {
+            let fetched = self.fetch(files, &hash, &mut pace, &mut last_reader).await;
+            if matches!(fetched, Ok(Turn::Paused)) {
+                continue;
+            }
+            if let Err(refusal) = fetched {
                 pace = Pace::new();
                 // The random part separates two gateways that have claimed a file at the same time.
                 let jitter = Duration::from_millis(files.delivery.rng.below(200));
@@ -190,19 +208,27 @@ impl Site {
                 };
                 self.wanted.refusals.lock().put(hash, (refusal, Instant::now() + ttl));
             }
-            self.wanted.files.lock().remove(&hash).inspect(|want| want.ended.cancel());
+            let Some(want) = self.wanted.files.lock().remove(&hash) else { continue };
+            want.ended.cancel();
             // If this fails, the request is repeated after the next start.
-            _ = self.store.local.delete(&want_key(&hash, &reader)).await;
+            _ = self.store.local.delete(&want_key(&hash, &want.reader)).await;
         }
     }
 
-    async fn fetch(&self, files: &Files, hash: &Hash, pace: &mut Pace) -> Result<(), Refusal> {
+    async fn fetch(
+        &self,
+        files: &Files,
+        hash: &Hash,
+        pace: &mut Pace,
+        reader: &mut Digest,
+    ) -> Result<Turn, Refusal> {
         pace.turn(self).await;
         // Claimed before the others are asked, so that of two gateways at least one sees the other's claim.
         let was_claimed = self.wanted.update(hash, |want| replace(&mut want.is_claimed, true));
         match files.search_nearby(hash, Purpose::Read).await? {
             State::Stored((_, record)) => {
-                return Ok(files.parts.discard(&self.store, &record).await?);
+                files.parts.discard(&self.store, &record).await?;
+                return Ok(Turn::Complete);
             }
             State::Pending if was_claimed == Some(false) => {
                 self.wanted.update(hash, |want| want.is_claimed = false);
@@ -218,7 +244,7 @@ impl Site {
         }
         let (peer, record) = found?.stored()?;
         pace.measure(0, began.elapsed());
-        match self.fetch_parts(files, &peer, record, pace).await {
+        match self.fetch_parts(files, &peer, record, pace, reader).await {
             // The file may have another upload, which the next search finds.
             Err(refusal) if refusal.is_deleted() => {
                 files.parts.discard(&self.store, &record).await?;
@@ -234,8 +260,9 @@ impl Site {
         peer: &Peer,
         mut record: Record,
         pace: &mut Pace,
-    ) -> Result<(), Refusal> {
-        let (mut offset, mut data) = (0, Bytes::new());
+        reader: &mut Digest,
+    ) -> Result<Turn, Refusal> {
+        let (mut offset, mut data, mut parts) = (0, Bytes::new(), 0);
         loop {
             // The region keeps files for longer than this site. The copy is old enough for its owner's renewal to reach the region.
             if self.store.age(record.stored_ms) >= self.store.lifetime {
@@ -243,8 +270,16 @@ impl Site {
             }
             offset = files.parts.write(&self.store, &record, Source::Cluster, offset, data).await?;
             if offset >= record.size {
-                return Ok(());
+                return Ok(Turn::Complete);
             }
+            if parts == TURN_PARTS {
+                // A pause costs another search, so a file that also has the next turn goes on.
+                match self.wanted.next(*reader) {
+                    Some((hash, next)) if hash == record.hash => (*reader, parts) = (next, 0),
+                    _ => return Ok(Turn::Paused),
+                }
+            }
+            parts += 1;
             pace.turn(self).await;
             let began = Instant::now();
             data = files.read_from(peer, &record, offset, pace.part_bytes).await?;

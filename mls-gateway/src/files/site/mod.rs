@@ -18,6 +18,8 @@ use crate::demls::{Registry, Relay};
 /// How often a queue that is not empty checks whether it can continue.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// People take turns with the line, so that a large file holds up nobody else's. A turn ends with a file, or after this many parts.
+const TURN_PARTS: usize = 8;
 
 /// The part of `/status` that is about attachments.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -92,6 +94,18 @@ impl Files {
             ..site.outgoing.backlog(&site.store)
         })
     }
+}
+
+/// How a turn has ended.
+enum Turn {
+    Complete,
+    /// The file continues in its next turn.
+    Paused,
+}
+
+/// Sorts people into the order of their next turns: by their digests, beginning after the `last` person.
+fn turn_order(person: Digest, last: Digest) -> (bool, Digest) {
+    (person <= last, person)
 }
 
 /// The pause after so many failures in a row. Attempts cost bytes on a metered line.

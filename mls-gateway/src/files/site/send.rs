@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Backlog, POLL_INTERVAL, Site, obstacles::Obstacles, pace::Pace};
+use super::{Backlog, POLL_INTERVAL, Site, TURN_PARTS, Turn, obstacles::Obstacles, pace::Pace, turn_order};
 use crate::files::{
     Files, Hash,
     announced::ANNOUNCED_MAX,
@@ -65,6 +65,8 @@ struct Progress {
     sent: u64,
     /// The store that has those bytes, and the attempts that are left for it.
     store: Option<(Peer, u32)>,
+    /// Its last turn has ended without a failure, so `sent` is exact.
+    is_paused: bool,
     was_damaged: bool,
     /// The region has refused it for its size.
     lacked_room: bool,
@@ -116,6 +118,20 @@ impl Outgoing {
 
     fn update(&self, file: &Queued, change: impl FnOnce(&mut Progress)) {
         self.files.lock().get_mut(file).map(change);
+    }
+
+    /// The oldest file that can be sent of the person whose turn it is.
+    fn next(&self, last_owner: Digest, obstacles: &Obstacles) -> Option<Queued> {
+        let (files, mut next) = (self.files.lock(), None::<&Queued>);
+        let order = |file: &Queued| turn_order(file.owner, last_owner);
+        for (file, progress) in files.iter() {
+            if next.is_none_or(|next| order(file) < order(next))
+                && !obstacles.hold(file, progress.lacked_room)
+            {
+                next = Some(file);
+            }
+        }
+        next.cloned()
     }
 
     /// Returns when a file is added, or after a moment if some are waiting.
@@ -253,21 +269,20 @@ impl Site {
     }
 
     pub(super) async fn keep_sending(&self, files: &Files) {
-        let (mut pace, mut obstacles) = (Pace::new(), Obstacles::default());
+        let (mut pace, mut obstacles, mut last_owner) =
+            (Pace::new(), Obstacles::default(), Digest::default());
         loop {
-            let next = self
-                .outgoing
-                .files
-                .lock()
-                .iter()
-                .find(|(file, progress)| !obstacles.hold(file, progress.lacked_room))
-                .map(|(file, _)| file.clone());
-            let Some(file) = next else {
+            let Some(file) = self.outgoing.next(last_owner, &obstacles) else {
                 pace = Pace::new();
                 self.outgoing.pause().await;
                 continue;
             };
+            last_owner = file.owner;
             match self.send(files, &file, &mut pace, &mut obstacles).await {
+                Ok(Turn::Paused) => {
+                    self.outgoing.update(&file, |progress| progress.is_paused = true);
+                    continue;
+                }
                 Err(refusal) if refusal.is_mismatch() => {
                     // The damage may have been at the other end, so it is sent once more.
                     let mut is_again = false;
@@ -304,19 +319,23 @@ impl Site {
         file: &Queued,
         pace: &mut Pace,
         obstacles: &mut Obstacles,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Turn, Refusal> {
         // The first request is empty, and asks what an earlier attempt has left.
         let (mut peer, mut offset, mut is_first) = (None, 0, true);
         self.outgoing.update(file, |progress| {
-            progress.store =
-                progress.store.take().and_then(|(store, left)| Some((store, left.checked_sub(1)?)));
+            if std::mem::take(&mut progress.is_paused) {
+                (offset, is_first) = (progress.sent, false);
+            } else {
+                progress.store =
+                    progress.store.take().and_then(|(store, left)| Some((store, left.checked_sub(1)?)));
+            }
             peer = progress.store.clone().map(|(store, _)| store);
         });
-        loop {
+        for _ in 0..TURN_PARTS {
             pace.turn(self).await;
             let check = if is_first { Check::Content } else { Check::Header };
             let Some(record) = self.upload_of(file, check).await.map_err(unreadable)? else {
-                return Ok(());
+                return Ok(Turn::Complete);
             };
             let (to, length) = (
                 peer.unwrap_or_else(|| destination(files, file)),
@@ -334,7 +353,7 @@ impl Site {
             }
             let StoreResponse { store, received, .. } = written?;
             if received >= record.size {
-                return Ok(());
+                return Ok(Turn::Complete);
             }
             if bytes > 0 && received <= offset {
                 return Err(Refusal::interrupted());
@@ -348,6 +367,7 @@ impl Site {
                 (progress.sent, progress.store) = (received, peer.clone().zip(Some(STORE_ATTEMPTS)));
             });
         }
+        Ok(Turn::Paused)
     }
 }
 

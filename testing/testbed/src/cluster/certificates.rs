@@ -110,6 +110,11 @@ impl Certificates {
         })
     }
 
+    /// Gives a person a token of this moment, as a new device needs after a revocation.
+    pub fn sign_in_again(&self, person: &str) -> Result<(), CertificatesError> {
+        self.tokens.renew(person.as_bytes())
+    }
+
     /// Clients with tokens. They trust the CAs of this moment.
     pub(super) fn token_dialer(&self) -> Result<Dialer, CertificatesError> {
         let network = public_client_network(tcp_network(), Some(&self.bundle()))?;

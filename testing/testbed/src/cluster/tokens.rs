@@ -45,6 +45,12 @@ impl Tokens {
         self.signed.lock().entry(client.to_vec()).or_insert_with(sign).clone()
     }
 
+    /// Replaces the token of `client` by a new one, also in its file.
+    pub(super) fn renew(&self, client: &[u8]) -> Result<(), CertificatesError> {
+        self.signed.lock().remove(client);
+        Ok(super::certificates::replace(&self.file(client)?, &self.of(client))?)
+    }
+
     /// A file that holds the token of `client`.
     pub(super) fn file(&self, client: &[u8]) -> Result<PathBuf, CertificatesError> {
         let path = self.dir.join(format!("{}.token", hex::encode(client)));

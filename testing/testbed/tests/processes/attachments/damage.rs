@@ -33,6 +33,7 @@ async fn ship() -> Ship {
     for gateway in [ship.aboard(0), ship.aboard(1)] {
         until_got(&ann(&ship, &gateway), &File::random(16), refused("404 NOT_FOUND")).await;
     }
+    until_linked(&ship).await;
     ship
 }
 

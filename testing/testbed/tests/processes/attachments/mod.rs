@@ -1,6 +1,7 @@
 //! The gateways' attachment stores, and the posts that use them.
 
 mod damage;
+mod fairness;
 mod owners;
 mod posts;
 mod renewal;
@@ -14,6 +15,7 @@ use testbed::{
     Cluster, ClusterOptions,
     cluster::Gateway,
     files::{Caller, File},
+    ship::Ship,
     wait::eventually,
 };
 
@@ -45,6 +47,14 @@ async fn shows(gateway: &Gateway, field: &str, value: u64) {
 async fn until_sent(site: &Gateway) {
     until("an empty queue", async || count(site, "outgoing") == 0).await;
     shows(site, "attachment_backlog_files", 0).await;
+}
+
+/// Waits until a site's two gateways have reached each other.
+async fn until_linked(ship: &Ship) {
+    for gateway in [ship.aboard(0), ship.aboard(1)] {
+        let links = async || gateway.service().metrics().await.unwrap().sum("concordat_gateway_relay_links");
+        until("the link to the neighbour", async || links().await >= Some(1.0)).await;
+    }
 }
 
 /// The number of entries in a folder of a gateway's store.

@@ -104,6 +104,7 @@ async fn a_renewal_reaches_the_region_past_another_persons_copy_or_stuck_upload(
         .service()
         .add_args(["retain-seconds=60", "person-bytes=250000"].map(|flag| format!("--attachment-{flag}")));
     ship.cluster.launch().await.unwrap();
+    until_linked(&ship).await;
     let at = |gateway: &Gateway, person| Caller::new(&ship.cluster, gateway, person).unwrap();
     let (ann, eve, [copied, stuck]) =
         (at(ashore, "ann"), at(ashore, "eve"), [(); 2].map(|()| File::random(100_000)));

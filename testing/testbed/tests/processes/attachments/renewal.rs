@@ -145,6 +145,7 @@ pub(super) async fn ship_with_copies(flags_aboard: &[&str], files: &[File]) -> S
     }
     ship.aboard(0).service().add_args(flags_aboard.iter().map(|flag| format!("--attachment-{flag}")));
     ship.cluster.launch().await.unwrap();
+    until_linked(&ship).await;
     let ann = Caller::new(&ship.cluster, &ship.aboard(0), "ann").unwrap();
     until_got(&ann, &File::random(16), refused("404 NOT_FOUND")).await;
     for file in files {

@@ -174,6 +174,24 @@ async fn an_operator_can_erase_the_uploads_of_a_person_without_a_device() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_that_the_store_has_failed_is_repeated_before_the_next_sweep() {
+    let cluster = prepare(&[]);
+    cluster.launch().await.unwrap();
+    let gateway = &cluster.gateways()[0];
+    Caller::new(&cluster, gateway, "ann").unwrap().put(&File::random(1000)).await.unwrap();
+    let [files, aside] = ["files", "aside"].map(|name| gateway.data_dir().join("attachments").join(name));
+    fs::rename(&files, &aside).unwrap();
+    // A link to itself, so that every access fails.
+    std::os::unix::fs::symlink(&files, &files).unwrap();
+    app(&cluster, 0, "ann").await.delete_account().await.unwrap();
+    until("a failure", async || gateway.service().log_tail().contains("of an erased person yet")).await;
+    let link = files.with_file_name("link");
+    std::os::unix::fs::symlink(&aside, &link).unwrap();
+    fs::rename(&link, &files).unwrap();
+    until("the file to be deleted", async || count(gateway, "aside") == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn files_leave_the_end_of_a_disk_to_messages() {
     let cluster = prepare(&[]);
     let Some(disk) = Tmpfs::mount(cluster.gateways()[0].data_dir()) else { return };
