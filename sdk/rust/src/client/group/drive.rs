@@ -60,7 +60,7 @@ pub(super) struct Run {
     pub(super) gaps: u32,
     /// The item whose files were just found to be at the gateway.
     pub(super) uploaded: Option<u64>,
-    /// The run ends at a post with files, which another run is uploading.
+    /// The run ends at a post with files, and leaves its upload to another run.
     pub(super) is_beside_upload: bool,
     /// The pending commit, and when it was first submitted.
     pub(super) submitted: Option<(StateId, Instant)>,

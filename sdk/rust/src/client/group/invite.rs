@@ -9,7 +9,7 @@ use crate::{
     client::Client,
     error::Error,
     groups::common::work::Work,
-    intents::{Action, Ended, Origin, State, StoredIntent, Target},
+    intents::{Action, Ended, Goal, Origin, State, StoredIntent, Target},
     limits::{MAX_DEFERRED_INVITATIONS, MAX_INTENT_MEMBERS},
     model::{Committed, MemberId},
     store::{Status, intents},
@@ -204,10 +204,15 @@ impl GroupDriver<'_> {
         }
     }
 
-    /// Sends the group's name if it is in the outbox. After a failure it stays there.
+    /// Sends the group's name if it is in the outbox. It stays there after a failure, and behind a post that has files to upload.
     pub(super) async fn send_name(&self) {
+        let sending = async {
+            let mut run = self.new_run(Goal::Messages(None))?;
+            run.is_beside_upload = true;
+            self.drive_from(run, None).await
+        };
         if self.shared_name().is_ok_and(|name| name.is_some())
-            && let Err(error) = self.flush().await
+            && let Err(error) = sending.await
         {
             tracing::debug!(%error, "new members are not sent the group's name yet");
         }

@@ -70,7 +70,8 @@ async fn posts_with_files_keep_their_order_and_one_that_is_refused_holds_up_noth
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_transfer_shows_progress_delays_no_removal_survives_outages_and_ends_with_its_client() {
+async fn a_slow_transfer_shows_progress_delays_no_removal_or_invitation_survives_outages_and_ends_with_its_client()
+ {
     let line = Line::new(true).unwrap();
     // The gateway's certificate does not name the line's address.
     let cluster =
@@ -80,6 +81,7 @@ async fn a_slow_transfer_shows_progress_delays_no_removal_survives_outages_and_e
     let ann = cluster.clients().app("ann", &address).await.unwrap();
     let bob = app(&cluster, 0, "bob").await;
     let (group, theirs) = with_bob(&ann, &bob, GroupKind::Mls).await;
+    group.rename("Harbour").await.unwrap();
     line.up(SATELLITE).unwrap();
     let post = group.post_files("", vec![NewFile::new(vec![7; 8_000_000], "a", "image/png")]).await.unwrap();
     let item = || group.item(&post).unwrap().unwrap();
@@ -89,6 +91,9 @@ async fn a_slow_transfer_shows_progress_delays_no_removal_survives_outages_and_e
     .await;
     theirs.leave().await.unwrap();
     until("Bob's removal", async || group.state().unwrap().members.len() == 1).await;
+    let _cid = app(&cluster, 0, "cid").await;
+    tokio::time::timeout(TIMEOUT, group.invite(&["cid"])).await.unwrap().unwrap();
+    assert!(item().upload.is_some());
     for _ in 0..3 {
         line.cut(Cut::Reset).unwrap();
         until("the outage", async || ann.connection() == ConnectionState::Offline).await;
