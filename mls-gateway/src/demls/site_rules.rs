@@ -23,7 +23,7 @@ impl Group {
             match admitted.map_err(StoreError::from)? {
                 Ok(()) => return Ok(()),
                 Err(SiteRefusal::RemovalPending { commit })
-                    if self.is_undone(&core.tree, commit, entry.parent).await? =>
+                    if self.may_pass(&core.tree, commit, entry).await? =>
                 {
                     undone.insert(commit);
                 }
@@ -33,14 +33,16 @@ impl Group {
         }
     }
 
-    /// Whether each device that `removal` takes out, and that `state` still has, is back with the same key at the end of the removal's
-    /// branch, invited by a member of `state`. Clients leave such a removal to the cluster, so messages would wait for the line.
-    async fn is_undone(
+    /// Whether each device that `removal` takes out, and that the entry's state still has, is back with the same key at the end of the
+    /// removal's branch, invited by a member of that state. Clients leave such a removal to the cluster, so messages would wait for the line.
+    /// Those of the removed devices do wait: the log would place them behind the repeated removal, where they do not count.
+    async fn may_pass(
         &self,
         tree: &BranchTree,
         removal: EntryId,
-        state: StateId,
+        entry: &BranchEntry,
     ) -> Result<bool, StoreError> {
+        let state = entry.parent;
         let (Some(first), Some(leaves)) = (tree.get(&removal), self.rows.leaves(&state)?) else {
             return Ok(false);
         };
@@ -65,8 +67,12 @@ impl Group {
         }
         let back = there.leaves.values().filter(|leaf| invited.contains(&leaf.client.as_ref()));
         let back: BTreeSet<_> = back.map(|leaf| (&leaf.client, &leaf.key)).collect();
-        let is_back =
-            |index| here.leaves.get(index).is_some_and(|leaf| back.contains(&(&leaf.client, &leaf.key)));
+        let writer = Some(&entry.author).filter(|_| matches!(entry.content, Content::Application { .. }));
+        let is_back = |index| {
+            here.leaves.get(index).is_some_and(|leaf| {
+                back.contains(&(&leaf.client, &leaf.key)) && leaf.client.as_ref() != writer
+            })
+        };
         Ok(leaves.indices(&first.facts.removes).iter().all(is_back))
     }
 }

@@ -298,6 +298,12 @@ impl GroupDriver<'_> {
         if work.is_leaving() && actions != [Action::Leave] {
             return Err(Error::Leaving);
         }
+        if let Work::Branching(work) = work {
+            actions
+                .iter()
+                .filter_map(Action::removes)
+                .for_each(|target| work.exclude_from_invitations(&target));
+        }
         let id = work.push_intents(Origin::User, is_whole, actions);
         self.invite_own_devices(work, id);
         Ok(self.attend(Some(self.group), id))

@@ -613,16 +613,53 @@ fn a_remover_who_visits_ashore_keeps_the_invitation_although_one_device_was_remo
     });
 }
 
-/// The line breaks again when the site has Ann's commit, and before it has reported its branch. Returns whether Bob's message is accepted.
-async fn write_after_a_short_contact(story: &Story<'_>) -> bool {
-    let bob = &story.members[BOB];
-    let (running, seq) = (bob.start(), story.service.log(&story.id).len() as u64);
+/// The line breaks again when the reader has Ann's commit, and before the site has reported its branch.
+async fn make_short_contact(story: &Story<'_>, reader: usize) {
+    let reader = &story.members[reader];
+    let (running, seq) = (reader.start(), story.service.log(&story.id).len() as u64);
     story.service.world.wire().mend_all();
-    until("Bob has read Ann's commit", || bob.group(&story.id).unwrap().seq >= seq).await;
+    until("Ann's commit has crossed", || reader.group(&story.id).unwrap().seq >= seq).await;
     story.cut().await;
     running.stop().await;
     assert_eq!(story.service.marks(&story.id).0, 0);
-    bob.send(&story.id, "aboard").await.is_ok()
+}
+
+/// Returns whether Dee's message is accepted.
+async fn write_after_a_short_contact(story: &Story<'_>) -> bool {
+    make_short_contact(story, DEE).await;
+    story.members[DEE].send(&story.id, "aboard").await.is_ok()
+}
+
+#[test]
+fn the_inviter_does_not_bring_back_a_device_that_it_removes_after_a_short_contact() {
+    simulate_with_a_site(async |service| {
+        let story = invited_again(service).await;
+        make_short_contact(&story, DEE).await;
+        story.remove(DEE, SPARE).await;
+        assert_only_the_other_device_returns(&story, SPARE).await;
+    });
+}
+
+#[test]
+fn a_post_that_would_follow_the_repeated_removal_fails_and_can_be_retried() {
+    simulate_with_a_site(async |service| {
+        let story = invited_again(service).await;
+        let groups = handles(&story.members, &story.id);
+        // The line breaks again before the site learns that the log has its branch.
+        heal_until_reported(service, &story.id).await;
+        story.cut().await;
+        story.run(CID).await;
+        let post = groups[BOB].post("aboard").await.unwrap();
+        story.run(BOB).await;
+        story.reconnect().await;
+        story.settle().await;
+
+        assert!(groups[BOB].item(&post).unwrap().unwrap().failure.is_some());
+        groups[BOB].retry(&post).await.unwrap();
+        groups[BOB].flush().await.unwrap();
+        heal(service, &story.id, &story.members).await;
+        assert_eq!([ANN, CID, DEE, EVE, BOB].map(|member| shows(&groups[member], "aboard")), [true; 5]);
+    });
 }
 
 #[test]
@@ -637,11 +674,11 @@ fn a_removal_that_its_branch_has_undone_holds_no_message_after_a_short_contact()
 }
 
 #[test]
-fn a_second_removal_holds_messages_after_a_short_contact() {
+fn a_second_removal_precedes_messages_after_a_short_contact() {
     simulate_with_a_site(async |service| {
         let story = invited_again(service).await;
         story.remove_bob(EVE).await;
-        assert!(!write_after_a_short_contact(&story).await);
+        assert!(write_after_a_short_contact(&story).await && !story.has_bob(DEE));
     });
 }
 

@@ -208,6 +208,27 @@ impl BranchWork<'_> {
         .then(|| remaining.iter().map(|of| MemberId(of.invitee.member.clone())).collect())
     }
 
+    /// The user removes a device that this client has added on a branch, with its person. If that branch loses, the invitation is repeated
+    /// only for the other devices.
+    pub(crate) fn exclude_from_invitations(&mut self, removed: &Target) {
+        let Target::Device(device) = removed else { return };
+        let mut narrowed = Vec::new();
+        for intent in self.intents.rows() {
+            let (Action::Invite(invite), Some(commit)) = (&intent.action, intent.provisional_in()) else {
+                continue;
+            };
+            let added =
+                self.fork.additions.iter().filter(|of| of.commit == commit.0).map(|of| &of.invitee.member);
+            let replaced = self.replaced_by(commit, &invite.target).map(|of| &of.member.0);
+            let mut devices: BTreeSet<_> =
+                added.chain(replaced).filter(|id| invite.target.covers(id)).collect();
+            if devices.remove(&device.0) {
+                narrowed.push((intent.key(), Vec::from_iter(devices.into_iter().cloned().map(MemberId))));
+            }
+        }
+        narrowed.into_iter().for_each(|(key, devices)| self.intents.narrow_invitation(key, devices));
+    }
+
     /// The devices that an invitation has given new leaves. They keep their keys, so they are not among the additions.
     fn replaced_by<'w>(&'w self, commit: StateId, target: &'w Target) -> impl Iterator<Item = &'w Removal> {
         let removed = self.fork.removals.iter().filter(move |removal| removal.commit == commit.0);
