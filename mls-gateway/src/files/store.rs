@@ -27,7 +27,7 @@ use super::{
     bucket::Bucket,
     folder::{Folder, unless_missing},
     ledger::{Account, LISTING_TTL, Ledger, Reservation},
-    record::{DELETED, EXPECTED, FILES, HEADER_BYTES, OWNERS, Record, SHARED, key},
+    record::{COST_MIN, DELETED, EXPECTED, FILES, HEADER_BYTES, OWNERS, Record, SHARED, key},
     refusal::Refusal,
     volume,
 };
@@ -35,6 +35,8 @@ use crate::{delivery::Delivery, identity::Restrictions};
 
 const SPOOL: &str = "spool";
 const PERSON_BYTES: u64 = 1 << 30;
+/// Deleted hashes in a store without a limit, whose sweeps still have to list them.
+const DELETED_MAX: u64 = 1 << 20;
 const FIRST_COUNT_WAIT: Duration = Duration::from_secs(10);
 
 /// What is known about a hash. `T` says how to read the file.
@@ -71,6 +73,7 @@ pub(super) struct Store {
     pub(super) counted: CancellationToken,
     /// How many deleted hashes it remembers: those of the last sweep, and those that this gateway has added since.
     pub(super) deleted: AtomicU64,
+    pub(super) deleted_max: u64,
     /// Files that a site has yet to send. They do not expire.
     pub(super) unsent: Mutex<HashSet<Hash>>,
     /// All other files of a site are copies. It can drop them, and only their region says whether they are deleted.
@@ -108,6 +111,7 @@ impl Store {
             None => (Box::new(Folder(folder.clone())), Vec::new(), volume::total_bytes(&folder)? / 2),
         };
         let limit = config.store_bytes.unwrap_or(limit);
+        let inodes = if config.bucket.is_some() { u64::MAX } else { volume::total_inodes(&folder)? };
         Ok(Some(Self {
             backend,
             local: Folder(folder),
@@ -116,6 +120,7 @@ impl Store {
             ledger: Ledger::new(limit, config.person_bytes.unwrap_or(PERSON_BYTES.min(limit / 4))),
             counted: CancellationToken::new(),
             deleted: AtomicU64::default(),
+            deleted_max: DELETED_MAX.min(limit / COST_MIN / 4).min(inodes / 8),
             unsent: Mutex::default(),
             is_site: delivery.cluster.uplink().is_some() && delivery.demls.is_some(),
             restrictions: Arc::clone(&delivery.restrictions),

@@ -13,9 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     Hash,
     damage::is_damage,
-    record::{
-        ANNOUNCED, COST_MIN, DELETED, EXPECTED, EXPIRED, FILES, OWNERS, Record, SHARED, key, parse_hash,
-    },
+    record::{ANNOUNCED, DELETED, EXPECTED, EXPIRED, FILES, OWNERS, Record, SHARED, key, parse_hash},
     store::Store,
 };
 
@@ -25,8 +23,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A deleted or announced hash is remembered for the lifetime of files, and at least this long.
 const REMEMBERED_MIN: Duration = Duration::from_secs(24 * 3600);
-/// For a store without a limit, whose sweeps still have to list them.
-const DELETED_MAX: u64 = 1 << 20;
 /// After more erasures at once, as at a start, one listing of the store is cheaper than one for each person.
 const LISTINGS_MAX: usize = 64;
 /// The oldest copies that an eviction considers. Even the smallest make room for the largest file.
@@ -86,7 +82,7 @@ impl Store {
     /// Deleted hashes count against no quota. Once they are many, the store adds none that a person could add without end: those of
     /// accounts that are erased again and again, and those of several short retention times.
     fn has_many_deleted(&self) -> bool {
-        self.deleted.load(Relaxed) >= DELETED_MAX.min(self.ledger.store_limit / COST_MIN / 4)
+        self.deleted.load(Relaxed) >= self.deleted_max
     }
 
     async fn sweep_all(&self) -> io::Result<()> {

@@ -23,6 +23,11 @@ pub(super) fn total_bytes(folder: &Path) -> io::Result<u64> {
     Ok(Space::of(existing(folder))?.total)
 }
 
+/// Its inodes, or `u64::MAX` if it has no such limit.
+pub(super) fn total_inodes(folder: &Path) -> io::Result<u64> {
+    Ok(Some(Space::inodes_of(existing(folder))?.total).filter(|total| *total > 0).unwrap_or(u64::MAX))
+}
+
 /// The bytes that new files may take.
 pub(super) fn room(folder: &Path) -> io::Result<u64> {
     let folder = existing(folder);

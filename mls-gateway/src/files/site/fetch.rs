@@ -46,6 +46,8 @@ struct Want {
     failures: u32,
     /// The site's other gateways leave the file to this one.
     is_claimed: bool,
+    /// The upload whose parts have room in the store.
+    begun: Option<Record>,
     was_damaged: bool,
     ended: CancellationToken,
 }
@@ -58,6 +60,7 @@ impl Want {
             not_before: Instant::now(),
             failures: 0,
             is_claimed: false,
+            begun: None,
             was_damaged: false,
             ended: CancellationToken::new(),
         }
@@ -132,12 +135,20 @@ impl Wanted {
         self.files.lock().get_mut(hash).map(change)
     }
 
-    /// The reader whose turn it is, with their oldest request.
+    /// Whether a file that the store has refused can wait for another. That one is dropped like any copy once it is complete.
+    fn may_get_room(&self, hash: &Hash) -> bool {
+        self.update(hash, |want| want.begun = None);
+        self.files.lock().values().any(|want| want.begun.is_some())
+    }
+
+    /// The reader whose turn it is, with the file that they have begun, or their oldest request.
     fn next(&self, last_reader: Digest) -> Option<(Hash, Digest)> {
         let (files, now) = (self.files.lock(), Instant::now());
         let due = files.iter().filter(|(_, want)| want.not_before <= now);
-        due.flat_map(|(hash, want)| want.readers().map(move |reader| (*hash, reader, want.not_before)))
-            .min_by_key(|(_, reader, since)| (turn_order(*reader, last_reader), *since))
+        due.flat_map(|(hash, want)| want.readers().map(move |reader| (*hash, reader, want)))
+            .min_by_key(|(_, reader, want)| {
+                (turn_order(*reader, last_reader), want.begun.is_none(), want.not_before)
+            })
             .map(|(hash, reader, _)| (hash, reader))
     }
 }
@@ -190,8 +201,14 @@ impl Site {
                 });
                 // It may be on its way from another site, or to another gateway of this one.
                 let is_pending = refusal.0.reason == "PENDING";
-                if (refusal.is_unavailable() || is_pending) && failures < Some(FAILURES_MAX) {
+                if ((refusal.is_unavailable() || is_pending) && failures < Some(FAILURES_MAX))
+                    || (refusal.0.reason == "STORE_FULL" && self.wanted.may_get_room(&hash))
+                {
                     continue;
+                }
+                if refusal.is_deleted() {
+                    // After a failure, the parts expire.
+                    _ = self.replace_begun(files, &hash, None).await;
                 }
                 let (refusal, ttl) = if refusal.is_mismatch() {
                     // The damage may have been at this end, so it is fetched once more.
@@ -212,6 +229,16 @@ impl Site {
             want.ended.cancel();
             // If this fails, the request is repeated after the next start.
             _ = self.store.local.delete(&want_key(&hash, &want.reader)).await;
+        }
+    }
+
+    /// Notes the upload that is being fetched, and deletes the parts of another.
+    async fn replace_begun(&self, files: &Files, hash: &Hash, upload: Option<Record>) -> io::Result<()> {
+        match self.wanted.update(hash, |want| replace(&mut want.begun, upload)).flatten() {
+            Some(old) if upload.is_none_or(|new| !new.has_owner_of(&old)) => {
+                files.parts.discard(&self.store, &old).await
+            }
+            _ => Ok(()),
         }
     }
 
@@ -244,10 +271,11 @@ impl Site {
         }
         let (peer, record) = found?.stored()?;
         pace.measure(0, began.elapsed());
+        self.replace_begun(files, hash, Some(record)).await?;
         match self.fetch_parts(files, &peer, record, pace, reader).await {
             // The file may have another upload, which the next search finds.
             Err(refusal) if refusal.is_deleted() => {
-                files.parts.discard(&self.store, &record).await?;
+                self.replace_begun(files, hash, None).await?;
                 Err(Refusal::pending())
             }
             fetched => fetched,

@@ -37,6 +37,28 @@ async fn a_large_file_holds_up_no_picture_of_another_person_in_either_direction(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reader_waits_for_the_room_of_another_readers_unfinished_copy() {
+    let ship = Ship::prepare(ShipOptions { nodes: 1, ..ShipOptions::default() }).unwrap();
+    let (ashore, aboard) = (ship.ashore(), ship.aboard(0));
+    aboard.service().add_args(["--attachment-store-bytes=3000000".to_owned()]);
+    ship.cluster.launch().await.unwrap();
+    let at = |gateway: &Gateway, person| Caller::new(&ship.cluster, gateway, person).unwrap();
+    let (ann, bob, [first, second]) =
+        (at(&aboard, "ann"), at(&aboard, "bob"), [(); 2].map(|()| File::random(2_000_000)));
+    until_got(&ann, &File::random(16), refused("404 NOT_FOUND")).await;
+    for file in [&first, &second] {
+        at(&ashore, "cid").put(file).await.unwrap();
+    }
+    ship.line.up(SATELLITE).unwrap();
+    assert_eq!(ann.get(&first).await, refused("503 PENDING"));
+    until("the fetch to begin", async || count(&aboard, "uplink-parts") == 1).await;
+    assert_eq!(bob.get(&second).await, refused("503 PENDING"));
+    ship.line.up(links::Quality::default()).unwrap();
+    until("an answer", async || bob.get(&second).await != refused("503 PENDING")).await;
+    assert_eq!(bob.get(&second).await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn tiny_files_leave_the_last_inodes_to_messages() {
     let cluster = prepare(&[]);
     let gateway = &cluster.gateways()[0];
