@@ -184,9 +184,11 @@ fn round_timeout(under_way: usize) -> Duration {
 }
 
 async fn answer(
-    mut results: impl Stream<Item = Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>> + Unpin,
+    results: impl Stream<Item = Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>> + Unpin,
     answers: Vec<(Sink, u64)>,
 ) {
+    // When Raft stops, the stream ends early, and panics if it is polled again.
+    let mut results = results.fuse();
     for (sink, token) in answers {
         let result = results.next().await.and_then(Result::ok);
         sink.complete(token, result.map(|result| outcome(result.map(|written| written.response))));

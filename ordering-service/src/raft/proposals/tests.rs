@@ -274,3 +274,12 @@ async fn a_round_that_is_never_decided_holds_nobody_up_who_comes_later() {
     test.settle().await;
     assert_eq!(test.log.commands()[1], [100]);
 }
+
+#[tokio::test]
+async fn every_proposal_is_answered_if_raft_stops_during_a_round() {
+    let answers = Arc::new(Answers::default());
+    // Like that of openraft, this stream must not be polled after its end.
+    let results = futures::stream::unfold((), |()| async { None::<(Written, ())> }).boxed();
+    answer(results, (0..3).map(|token| (answers.clone() as Sink, token)).collect()).await;
+    assert_eq!(*answers.0.lock(), [(0, None), (1, None), (2, None)]);
+}
