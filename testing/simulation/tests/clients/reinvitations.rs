@@ -641,6 +641,26 @@ fn the_inviter_does_not_bring_back_a_device_that_it_removes_after_a_short_contac
 }
 
 #[test]
+fn removing_an_invitee_of_an_unreported_branch_fails_instead_of_doing_nothing() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, true).await;
+        let [ann, _, dee, ..] = &handles(&story.members[..BOB], &story.id)[..] else { panic!() };
+        dee.invite(&["bob"]).await.unwrap();
+        ann.update().await.unwrap();
+        make_short_contact(&story, DEE).await;
+        for removed in ["bob;device=spare", "bob"] {
+            assert!(dee.remove(&[removed]).await.unwrap_err().message.contains("repeat the removal"));
+        }
+        story.reconnect().await;
+        story.run(CID).await;
+        story.finish(&[DEE]).await;
+        dee.remove(&["bob"]).await.unwrap();
+        story.settle().await;
+        assert!(!story.has_bob(ANN) && !story.has(ANN, SPARE));
+    });
+}
+
+#[test]
 fn a_post_that_would_follow_the_repeated_removal_fails_and_can_be_retried() {
     simulate_with_a_site(async |service| {
         let story = invited_again(service).await;

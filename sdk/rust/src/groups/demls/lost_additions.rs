@@ -229,6 +229,31 @@ impl BranchWork<'_> {
         narrowed.into_iter().for_each(|(key, devices)| self.intents.narrow_invitation(key, devices));
     }
 
+    /// Whether one of these removals finds nobody in the current state, although an undecided commit elsewhere has added its target. Without
+    /// a commit, nothing tells the members who will repeat that addition.
+    pub(crate) fn removes_an_absent_invitee(&self, actions: &[Action]) -> Result<bool, Error> {
+        let is_undecided = |of: &&Addition| {
+            self.nodes.get(&StateId(of.commit)).is_some_and(|node| node.processed && node.verdict.is_none())
+        };
+        for action in actions {
+            let Action::Remove(target) = action else { continue };
+            let mut added = self
+                .fork
+                .additions
+                .iter()
+                .filter(|of| target.covers(&of.invitee.member))
+                .filter(is_undecided);
+            if added.any(|of| self.removal_after(of).is_none())
+                && self
+                    .roster(self.fork.current())?
+                    .is_some_and(|now| now.ids().iter().all(|id| !target.covers(id)))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// The devices that an invitation has given new leaves. They keep their keys, so they are not among the additions.
     fn replaced_by<'w>(&'w self, commit: StateId, target: &'w Target) -> impl Iterator<Item = &'w Removal> {
         let removed = self.fork.removals.iter().filter(move |removal| removal.commit == commit.0);
