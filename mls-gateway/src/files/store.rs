@@ -1,7 +1,7 @@
 //! One gateway's store: finding, reading and adding files.
 
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     fs::{self, File},
     io,
     ops::Range,
@@ -17,7 +17,7 @@ use group_log::account::digest;
 use parking_lot::Mutex;
 use service_kit::clock::SharedClock;
 use tempfile::{TempDir, TempPath};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -76,6 +76,8 @@ pub(super) struct Store {
     pub(super) deleted_max: u64,
     /// Files that a site has yet to send. They do not expire.
     pub(super) unsent: Mutex<HashSet<Hash>>,
+    /// Copies that a site has just fetched and nobody has read, with the time until which no other fetch displaces them.
+    pub(super) unread: Mutex<HashMap<Hash, Instant>>,
     /// All other files of a site are copies. It can drop them, and only their region says whether they are deleted.
     pub(super) is_site: bool,
     pub(super) restrictions: Arc<Restrictions>,
@@ -122,6 +124,7 @@ impl Store {
             deleted: AtomicU64::default(),
             deleted_max: DELETED_MAX.min(limit / COST_MIN / 4).min(inodes / 8),
             unsent: Mutex::default(),
+            unread: Mutex::default(),
             is_site: delivery.cluster.uplink().is_some() && delivery.demls.is_some(),
             restrictions: Arc::clone(&delivery.restrictions),
             clock: Arc::clone(&delivery.clock),
@@ -235,7 +238,8 @@ impl Store {
     pub(super) async fn reserve(&self, record: &Record, person: Account) -> Result<Reservation, Refusal> {
         match self.reserve_free(record, person).await {
             Err(refusal) if self.is_site && refusal.0.reason == "STORE_FULL" => {
-                self.evict(self.ledger.missing(record.cost(), self.disk_room().await?)).await?;
+                self.evict(self.ledger.missing(record.cost(), self.disk_room().await?), person.is_none())
+                    .await?;
                 self.reserve_free(record, person).await
             }
             reserved => reserved,

@@ -137,11 +137,12 @@ impl Store {
     }
 
     /// Drops a site's oldest copies to free `bytes`, and some more so that the next files need no listing. Drops none if all are too few.
-    pub(super) async fn evict(&self, bytes: u64) -> io::Result<()> {
+    pub(super) async fn evict(&self, bytes: u64, spares_unread: bool) -> io::Result<()> {
         let (mut listing, mut oldest) = (self.backend.list(OWNERS), BTreeMap::new());
         while let Some(listed) = listing.try_next().await? {
             let copy =
                 Record::from_owner_key(&listed.key).filter(|file| !self.unsent.lock().contains(&file.hash));
+            let copy = copy.filter(|copy| !(spares_unread && self.unread.lock().contains_key(&copy.hash)));
             oldest.extend(copy.map(|copy| ((listed.modified_ms, copy.hash), copy)));
             if oldest.len() > EVICTED_MAX {
                 oldest.pop_last();

@@ -110,7 +110,9 @@ impl Files {
         let (record, store) = (own?.stored()?, self.store.as_ref().ok_or_else(Refusal::not_found)?);
         slot.charge(record.size)?;
         store.check_before_serving(hash).await?;
-        Ok((record.size, store.read(&record, 0..record.size).await?))
+        let chunks = store.read(&record, 0..record.size).await?;
+        store.unread.lock().remove(hash);
+        Ok((record.size, chunks))
     }
 
     fn stream_from(self: &Arc<Self>, peer: Peer, record: Record) -> Chunks {

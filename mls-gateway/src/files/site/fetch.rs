@@ -35,6 +35,8 @@ const READER_WAIT: Duration = Duration::from_secs(2);
 const REFUSAL_TTL: Duration = Duration::from_secs(10);
 /// The same for a file that has arrived damaged twice, because each attempt costs its whole size.
 const DAMAGED_TTL: Duration = Duration::from_secs(24 * 3600);
+/// Longer than a reader's pause between attempts. Otherwise readers of a full site would displace each other's files without end.
+const UNREAD_TTL: Duration = Duration::from_secs(90);
 /// A request is dropped after so many attempts without progress while the line was up. The reader can ask again.
 const FAILURES_MAX: u32 = 12;
 
@@ -135,10 +137,12 @@ impl Wanted {
         self.files.lock().get_mut(hash).map(change)
     }
 
-    /// Whether a file that the store has refused can wait for another. That one is dropped like any copy once it is complete.
-    fn may_get_room(&self, hash: &Hash) -> bool {
+    /// Whether a file that the store has refused can wait for another. That one is dropped like any copy once it has been read.
+    fn may_get_room(&self, hash: &Hash, store: &Store) -> bool {
         self.update(hash, |want| want.begun = None);
-        self.files.lock().values().any(|want| want.begun.is_some())
+        store.unread.lock().remove(hash);
+        let has_unread = !store.unread.lock().is_empty();
+        has_unread || self.files.lock().values().any(|want| want.begun.is_some())
     }
 
     /// The reader whose turn it is, with the file that they have begun, or their oldest request.
@@ -202,7 +206,7 @@ impl Site {
                 // It may be on its way from another site, or to another gateway of this one.
                 let is_pending = refusal.0.reason == "PENDING";
                 if ((refusal.is_unavailable() || is_pending) && failures < Some(FAILURES_MAX))
-                    || (refusal.0.reason == "STORE_FULL" && self.wanted.may_get_room(&hash))
+                    || (refusal.0.reason == "STORE_FULL" && self.wanted.may_get_room(&hash, &self.store))
                 {
                     continue;
                 }
@@ -296,6 +300,9 @@ impl Site {
             if self.store.age(record.stored_ms) >= self.store.lifetime {
                 record.stored_ms = self.store.clock.now_ms().saturating_sub(self.store.renewal_step_ms());
             }
+            let now = Instant::now();
+            self.store.unread.lock().retain(|_, until| *until > now);
+            self.store.unread.lock().insert(record.hash, now + UNREAD_TTL);
             offset = files.parts.write(&self.store, &record, Source::Cluster, offset, data).await?;
             if offset >= record.size {
                 return Ok(Turn::Complete);

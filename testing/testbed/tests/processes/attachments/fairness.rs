@@ -54,6 +54,10 @@ async fn a_reader_waits_for_the_room_of_another_readers_unfinished_copy() {
     until("the fetch to begin", async || count(&aboard, "uplink-parts") == 1).await;
     assert_eq!(bob.get(&second).await, refused("503 PENDING"));
     ship.line.up(links::Quality::default()).unwrap();
+    // Bob's fetch does not displace the first copy before Ann has read it.
+    until("the first copy", async || count(&aboard, "files") == 1).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!((bob.get(&second).await, ann.get(&first).await), (refused("503 PENDING"), Ok(())));
     until("an answer", async || bob.get(&second).await != refused("503 PENDING")).await;
     assert_eq!(bob.get(&second).await, Ok(()));
 }
