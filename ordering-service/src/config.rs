@@ -18,7 +18,7 @@ use crate::{
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The node's number: at least 1, and never used twice in a cluster. Without one, the number that the data directory was begun
+    /// The node's number: at least 1, and unique in a cluster. Without one, the number that the data directory was begun
     /// with; a number is drawn at random for an empty one.
     pub node_id: Option<NodeId>,
     /// Where its data lives. Created if it does not exist.
@@ -47,6 +47,8 @@ pub struct Config {
     pub block_cache_bytes: usize,
     /// One file of the log, in bytes.
     pub segment_bytes: u64,
+    /// The most entries in one append request.
+    pub replication_entries: u64,
     /// How long a leader waits for gateways.
     pub waits: Waits,
     /// What is kept of groups' logs.
@@ -90,6 +92,7 @@ impl Config {
             compaction: Compaction::default(),
             block_cache_bytes: BLOCK_CACHE_BYTES,
             segment_bytes: SEGMENT_BYTES,
+            replication_entries: limits::REPLICATION_ENTRIES,
             waits: Waits::default(),
             keeping: RetentionConfig::default(),
             placing: Placing::default(),

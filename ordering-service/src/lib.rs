@@ -25,6 +25,7 @@ mod placement;
 mod quorum;
 mod raft;
 mod retention;
+mod rollback;
 mod settings;
 mod watchers;
 

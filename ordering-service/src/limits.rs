@@ -221,6 +221,14 @@ pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Requests on one connection that were given up before this node looked at them.
 pub(crate) const PENDING_RESETS: usize = 1_024;
+/// How often a node stores the receipts of its peers' disks, if they have changed.
+pub(crate) const RECEIPTS_INTERVAL: Duration = Duration::from_secs(5);
+/// Disks whose receipts a node keeps: those of the members, and of former members.
+pub(crate) const RECEIPTS_KEPT: usize = 8 * NODES;
+/// Ranges in one request for digests: the log of each shard, cut where that of any node begins or ends.
+pub(crate) const DIGEST_RANGES: usize = (DATA_SHARDS as usize + 1) * 2 * NODES;
+/// How long a node reads its logs for one such request.
+pub(crate) const DIGEST_TIME: Duration = Duration::from_secs(3);
 /// The same complaint about a peer is logged once in this time.
 pub(crate) const COMPLAINT_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -29,9 +29,10 @@ use crate::{
     quorum::Quorum,
     raft::{
         clocks::Clocks,
-        identity::{Cluster, Identity},
+        identity::{Cluster, Identity, Stranger},
         peer::Peers,
         reach::{LeaderProof, Reach},
+        receipts::Receipts,
         shard::SharedShard,
         shards::{ShardParts, Shards, SharedShards, StartError},
         timing::{Metronome, Timing},
@@ -148,7 +149,10 @@ impl Node {
         if cluster.is_some() && stored.name != config.cell {
             return Err(StartError::OtherCell { stored: stored.name, configured: config.cell });
         }
-        let identity = Arc::new(Identity::new(marker.node_id, marker.disk_id, cluster.clone()));
+        let run = u64::from_be_bytes(seams.randomness.bytes());
+        let receipts = Receipts::new(run, storage.synced_blocks(), storage.receipts()?);
+        let identity = Identity::new(marker.node_id, marker.disk_id, cluster.clone());
+        let identity = Arc::new(identity.with_receipts(receipts));
         let timing = Arc::new(Timing::of(config.timing));
         let node = Arc::new(Self {
             metronome: Metronome::start(),
@@ -206,11 +210,17 @@ impl Node {
             peers: self.peers.clone(),
             timing: self.timing.clone(),
             snapshot_every: self.config.compaction.snapshot_every,
+            replication_entries: self.config.replication_entries,
             randomness: self.randomness.fork(),
         };
         let bootstrapped = if self.config.cell.is_main() { cluster.data_shards } else { 0 };
         self.shards.set(Box::pin(Shards::start(bootstrapped, parts)).await?);
         Box::pin(cells::refresh(self)).await
+    }
+
+    /// Fails if a peer has proved that this node's disk was rolled back.
+    pub(crate) fn require_sound_disk(&self) -> Result<(), Stranger> {
+        self.identity.receipts.require_sound(self.identity.node_id)
     }
 
     pub fn shards(&self) -> Result<&Shards, ApiError> {

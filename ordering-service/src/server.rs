@@ -48,7 +48,7 @@ use crate::{
     },
     node::Node,
     raft::{compaction, shards::StartError},
-    retention,
+    retention, rollback,
     status::why_not_ready,
     storage::{Storage, StorageError, StorageOptions, cell::Stage, stored_node_id},
     types::NodeId,
@@ -200,6 +200,7 @@ impl Running {
             end.clone(),
         );
         self.tasks.spawn(reach);
+        self.tasks.spawn(rollback::run(node.clone(), end.clone()));
         self.tasks.spawn(node.quorum.clone().run(node.clone(), end.clone()));
         let admission = Admission::open(node.clone());
         let health =
@@ -326,6 +327,10 @@ impl Running {
             sleep_until(self.node.metronome.next(limits::FAILURE_INTERVAL)).await;
             if let Some(error @ StorageError::NewerLevel { .. }) = self.node.storage.failure() {
                 return error.to_string();
+            }
+            // Its shards were stopped on purpose.
+            if self.node.identity.receipts.is_rolled_back() {
+                continue;
             }
             let shards = self.node.shards.get().into_iter().flat_map(|shards| shards.replicas());
             if let Some(message) =

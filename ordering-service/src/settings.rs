@@ -20,7 +20,7 @@ use crate::{
 service_kit::settings! {
     /// All settings. Keys in the configuration file are the flag names with `_` in place of `-`.
     pub struct Settings {
-        /// Id of this node: at least 1, and never reused within a cluster. Defaults to the id in the
+        /// Id of this node: at least 1, and unique within a cluster. Defaults to the id in the
         /// certificate. With a certificate for any node, a random id is generated and stored when the data
         /// directory is initialized, so a node that loses its disk returns as a new node.
         #[arg(long, env = "CONCORDAT_NODE_ID")]
@@ -192,6 +192,7 @@ impl Settings {
             },
             block_cache_bytes: block_cache(self.block_cache_mib.unwrap_or(MIB_OF_BLOCKS))?,
             segment_bytes: SEGMENT_BYTES,
+            replication_entries: limits::REPLICATION_ENTRIES,
             waits: waits(
                 positive("collect_ms", self.collect_ms.unwrap_or(millis(limits::COLLECT_FOR)))?,
                 self.evict_after_hours,

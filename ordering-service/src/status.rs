@@ -5,20 +5,22 @@ use std::{
     fs,
     path::{Path, PathBuf},
     thread::available_parallelism,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use concordat_proto::ordering::v1::{
-    ExamineResponse, ExpectedCommit, GetStatusResponse, NodeAddress, ShardStatus,
+    DigestLogsResponse, ExamineResponse, ExpectedCommit, GetStatusResponse, LogDigest, LogRange, NodeAddress,
+    ShardStatus,
 };
 
 use crate::{
     cells,
-    error::ApiError,
+    error::{ApiError, too_large},
+    limits,
     node::Node,
     placement::Outlook,
     raft::{shard::Shard, shards::Shards},
-    storage::types::Membership,
+    storage::{log::digest::Digest, types::Membership},
     types::NodeId,
 };
 
@@ -48,6 +50,7 @@ pub fn status(node: &Node) -> GetStatusResponse {
         remote_shards: remote.map(|shard| cells::observe(node, shard)).collect(),
         catalogue,
         move_waits_for: node.cells.move_waits_for.lock().clone(),
+        is_rolled_back: node.identity.receipts.is_rolled_back(),
         shards_to_erase: node.cells.to_erase.lock().iter().copied().collect(),
     }
 }
@@ -104,6 +107,9 @@ pub(crate) fn why_not_ready(node: &Node) -> Option<String> {
     if node.drain.is_cancelled() {
         return Some("stopping".into());
     }
+    if let Err(error) = node.require_sound_disk() {
+        return Some(error.to_string());
+    }
     if node.is_drained() {
         return Some("drained: `admin drain --undo` or a restart lets it serve again".into());
     }
@@ -148,6 +154,23 @@ fn without_me<'a>(node: &'a Node, shards: &'a Shards) -> Option<&'a Shard> {
     let told = |shard: &Shard| node.reach.proof(shard.id()).is_some_and(|proof| proof.without_me);
     let own = std::iter::once(shards.directory()).chain(node.voting_shards());
     own.map(|shard| &**shard).find(|shard| !led_here(shard) && told(shard))
+}
+
+/// The digests of those `ranges` that this node has. Blocks for about [`limits::DIGEST_TIME`] at most.
+pub(crate) fn digest_logs(node: &Node, ranges: Vec<LogRange>) -> Result<DigestLogsResponse, ApiError> {
+    if ranges.len() > limits::DIGEST_RANGES {
+        return Err(too_large("ranges", limits::DIGEST_RANGES, ranges.len()).into());
+    }
+    let (mut response, deadline) = (DigestLogsResponse::default(), Instant::now() + limits::DIGEST_TIME);
+    for range in ranges {
+        let Ok(shard) = node.shard(range.shard) else { continue };
+        match shard.reader().digest(range.start..range.end, deadline)? {
+            Digest::Complete(digest) => response.digests.push(LogDigest { range: Some(range), digest }),
+            Digest::Unfinished => response.is_unfinished = true,
+            Digest::Missing => {}
+        }
+    }
+    Ok(response)
 }
 
 /// Everything that is to be known. Reads a few small files.

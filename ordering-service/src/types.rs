@@ -7,7 +7,7 @@ use concordat_proto::ordering::v1::{Command, command::Command as Kind};
 use parking_lot::Mutex;
 use prost::{DecodeError, Message};
 
-/// A node's number in the cluster: at least 1, and never used twice.
+/// A node's number in the cluster, at least 1. After its removal another disk may use it, so only the disk id identifies a replica.
 pub type NodeId = u64;
 
 /// A shard's number. Shard 0 is the directory.

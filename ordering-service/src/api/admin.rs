@@ -9,14 +9,14 @@ use concordat_proto::{
     ordering::v1::{
         AddLearnerRequest, AddLearnerResponse, AddShardsRequest, AddShardsResponse, BootstrapRequest,
         BootstrapResponse, DeleteGroupRequest, DeleteGroupResponse, DescribeGroupRequest,
-        DescribeGroupResponse, DrainRequest, DrainResponse, ErasePersonRequest, ErasePersonResponse,
-        EvictGatewayRequest, EvictGatewayResponse, ExamineRequest, ExamineResponse, GetStatusRequest,
-        GetStatusResponse, GiveUpCellRequest, GiveUpCellResponse, ListDevicesRequest, ListDevicesResponse,
-        ListGatewaysRequest, ListGatewaysResponse, MoveShardRequest, MoveShardResponse, PromoteRequest,
-        PromoteResponse, ReadAccountsRequest, RecordBackupRequest, RecordBackupResponse, RemoveRequest,
-        RemoveResponse, RetireCellRequest, RetireCellResponse, RevokeDeviceRequest, RevokeDeviceResponse,
-        SetLogFilterRequest, SetLogFilterResponse, TransferLeaderRequest, TransferLeaderResponse,
-        admin_server::Admin,
+        DescribeGroupResponse, DigestLogsRequest, DigestLogsResponse, DrainRequest, DrainResponse,
+        ErasePersonRequest, ErasePersonResponse, EvictGatewayRequest, EvictGatewayResponse, ExamineRequest,
+        ExamineResponse, GetStatusRequest, GetStatusResponse, GiveUpCellRequest, GiveUpCellResponse,
+        ListDevicesRequest, ListDevicesResponse, ListGatewaysRequest, ListGatewaysResponse, MoveShardRequest,
+        MoveShardResponse, PromoteRequest, PromoteResponse, ReadAccountsRequest, RecordBackupRequest,
+        RecordBackupResponse, RemoveRequest, RemoveResponse, RetireCellRequest, RetireCellResponse,
+        RevokeDeviceRequest, RevokeDeviceResponse, SetLogFilterRequest, SetLogFilterResponse,
+        TransferLeaderRequest, TransferLeaderResponse, admin_server::Admin,
     },
     raft::v1::{Voters, administer_request::Change},
 };
@@ -276,6 +276,14 @@ impl Admin for AdminApi {
 
     async fn get_status(&self, _: Request<GetStatusRequest>) -> Result<Response<GetStatusResponse>, Status> {
         Ok(Response::new(status::status(&self.node)))
+    }
+
+    async fn digest_logs(
+        &self,
+        request: Request<DigestLogsRequest>,
+    ) -> Result<Response<DigestLogsResponse>, Status> {
+        let (node, ranges) = (self.node.clone(), request.into_inner().ranges);
+        Ok(Response::new(blocking(move || status::digest_logs(&node, ranges)).await?))
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {

@@ -29,6 +29,7 @@ fn check(node: &Node, request: &Request<()>) -> Result<(), String> {
     {
         return Err(format!("this node belongs to cluster {}, and the call is meant for another", own.id));
     }
+    node.require_sound_disk().map_err(|error| error.to_string())?;
     let cell = &node.config.cell;
     if !node.cells.is_in_service() {
         return Err(format!("this node is not in service in cell {cell}: use another node"));

@@ -33,10 +33,10 @@ use crate::{
         peer::Complaints,
         repeat::LastResponse,
         shard::SharedShard,
-        wire::{self, Malformed},
+        wire::{self, AppendError, Malformed},
     },
     storage::{Snapshot, SnapshotReceiver, Storage, StorageError, cell::Stage, types::Vote},
-    types::{DIRECTORY, NodeId},
+    types::{DIRECTORY, NodeId, NodeInfo},
 };
 
 /// `concordat.raft.v1.Peers`.
@@ -61,23 +61,39 @@ impl PeersApi {
 
     /// Only members of this cluster, on the disks that the membership knows, are listened to.
     fn check(&self, from: Option<NodeId>, hello: Option<&pb::Hello>) -> Result<(), ApiError> {
+        let known = hello.and_then(|hello| self.node.shards.get()?.node(hello.node_id));
+        self.check_against(from, hello, known.as_ref())
+    }
+
+    /// For Raft's own messages, the sender's disk may differ from this node's membership: a replica that is behind would otherwise refuse
+    /// a leader with a reused id for good. An earlier disk of that id lacks committed entries, so Raft does not elect it.
+    fn check_raft(&self, from: Option<NodeId>, hello: Option<&pb::Hello>) -> Result<(), ApiError> {
+        self.check_against(from, hello, None)
+    }
+
+    fn check_against(
+        &self,
+        from: Option<NodeId>,
+        hello: Option<&pb::Hello>,
+        known: Option<&NodeInfo>,
+    ) -> Result<(), ApiError> {
         if let Some(hello) = hello {
             own_number(from, hello.node_id)?;
         }
-        let known = hello.and_then(|hello| self.node.shards.get()?.node(hello.node_id));
-        self.node.identity.check(hello, known.as_ref()).map_err(|stranger| {
+        self.node.identity.check(hello, known).map_err(|stranger| {
             self.complaints.complain(&stranger.to_string(), || tracing::error!("refused a peer: {stranger}"));
             stranger.into()
         })
     }
 
+    /// The replica that a message of Raft is meant for.
     fn shard(
         &self,
         from: Option<NodeId>,
         hello: Option<&pb::Hello>,
         shard: u32,
     ) -> Result<&SharedShard, ApiError> {
-        self.check(from, hello)?;
+        self.check_raft(from, hello)?;
         self.node.replica(shard)
     }
 
@@ -88,7 +104,15 @@ impl PeersApi {
     ) -> Result<pb::AppendResult, ApiError> {
         let shard = self.shard(from, request.hello.as_ref(), request.shard)?;
         let append = wire::append_in(request.append.ok_or(Malformed("a heartbeat without a request"))?)?;
-        Ok(wire::result_out(shard.append(append).await?))
+        let leader = request.hello.filter(|hello| hello.started_at.is_some()).map(|hello| hello.node_id);
+        let result = shard.append(append).await?;
+        // A heartbeat names the last entry that this replica has acknowledged to that leader, which may be newer than any receipt.
+        // That is not known of the heartbeats of older versions.
+        if let (Err(AppendError::Conflict { .. }), Some(leader)) = (&result, leader) {
+            self.node.identity.receipts.set_rolled_back(leader);
+            self.node.require_sound_disk()?;
+        }
+        Ok(wire::result_out(result))
     }
 
     fn answer_ping(
@@ -135,6 +159,7 @@ impl PeersApi {
             should_not_lead: self.node.should_not_lead() || crate::cluster::hold::is_catching_up(&self.node),
             now_ms: self.node.clock.own_ms(),
             rules: self.node.rules,
+            position: Some(self.node.identity.receipts.position()),
             disk_full: disk_pressure::is_full(&self.node),
             older_gateways: self
                 .node
@@ -184,6 +209,7 @@ impl Peers for PeersApi {
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinResponse>, Status> {
         let request = request.into_inner();
+        self.node.require_sound_disk().map_err(ApiError::from)?;
         let me = &self.node.identity;
         if request.node_id != me.node_id || request.disk_id != me.disk_id[..] {
             let got = request.node_id;
@@ -226,7 +252,7 @@ impl Peers for PeersApi {
             Some(Inbound::Hello(hello)) => Some(hello),
             _ => None,
         };
-        self.check(from, hello.as_ref())?;
+        self.check_raft(from, hello.as_ref())?;
         let (out, answers) = mpsc::channel(limits::PEER_QUEUE);
         let lanes = ReplicationStream { node: self.node.clone(), out, open: HashMap::new() };
         tokio::spawn(lanes.run(inbound));
@@ -282,7 +308,8 @@ impl Peers for PeersApi {
         request: Request<pb::ReadIndexRequest>,
     ) -> Result<Response<pb::ReadIndexResponse>, Status> {
         let (from, request) = (proven(&request), request.into_inner());
-        let shard = self.shard(from, request.hello.as_ref(), request.shard)?;
+        self.check(from, request.hello.as_ref())?;
+        let shard = self.node.replica(request.shard)?;
         let answer = shard.read_index().await.map_err(ApiError::from)?;
         Ok(Response::new(pb::ReadIndexResponse { response: Some(answer) }))
     }
@@ -292,7 +319,8 @@ impl Peers for PeersApi {
         request: Request<pb::AdministerRequest>,
     ) -> Result<Response<pb::AdministerResponse>, Status> {
         let (from, request) = (proven(&request), request.into_inner());
-        let shard = self.shard(from, request.hello.as_ref(), request.shard)?;
+        self.check(from, request.hello.as_ref())?;
+        let shard = self.node.replica(request.shard)?;
         let change = request.change.ok_or(Malformed("a change without a change")).map_err(ApiError::from)?;
         let limit = match change {
             pb::administer_request::Change::AddLearner(_) => limits::LEARNER_TIMEOUT,

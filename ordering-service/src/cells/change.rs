@@ -202,9 +202,12 @@ async fn complete_members(node: &Node, cell: &str, shards: &[ShardId]) -> Result
         shards.iter().filter_map(|shard| catalogue.shard(*shard)).filter(|shard| shard.transfer.is_none())
     {
         let change = async |change| administer(node, shard.shard, change, ADMIN_TIMEOUT).await;
-        let is_first = |id: NodeId| shard.first_voters.iter().any(|voter| voter.node_id == id);
+        let is_first =
+            |info: &NodeInfo| shard.first_voters.iter().any(|voter| voter.disk_id == info.disk_id[..]);
         // A node that is down asks to be added when it starts.
-        for (id, info, votes) in nodes.iter().filter(|(id, ..)| !is_first(*id) && responding.contains(id)) {
+        for (id, info, votes) in
+            nodes.iter().filter(|(id, info, _)| !is_first(info) && responding.contains(id))
+        {
             let learner =
                 AddLearner { node: Some(node_out(*id, info)), max_lag: limits::LEARNER_LAG_DEFAULT };
             let added = change(Change::AddLearner(learner)).await;

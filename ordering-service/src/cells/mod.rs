@@ -119,6 +119,7 @@ pub(crate) async fn catch_up(node: &Node) -> Result<(), ApiError> {
 /// Fails on a node that has not joined its cell, or has heard that it is no longer a member. Its shards may look healthy, but they are
 /// not the cluster's, so an operator's command must not read or change them.
 pub(crate) fn require_member(node: &Node) -> Result<(), ApiError> {
+    node.require_sound_disk()?;
     let leads = node.shards()?.directory().view().leader == Some(node.identity.node_id);
     let is_removed = !leads && node.reach.proof(DIRECTORY).is_some_and(|proof| proof.without_me);
     if node.cells.is_in_service() && !is_removed {

@@ -150,7 +150,7 @@ enum Call {
     },
     /// Remove a node from every shard. Fails if the remaining nodes could not form a quorum.
     Remove {
-        /// Id of the node. It must never be reused.
+        /// Id of the node.
         #[arg(value_name = "ID")]
         node_id: u64,
     },

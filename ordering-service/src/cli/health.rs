@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use super::{
     cells::{self, CellSummary},
+    compare_logs,
     members::{Answers, statuses},
 };
 use crate::types::DIRECTORY;
@@ -70,13 +71,14 @@ pub(super) struct ShardHealth {
 impl Health {
     /// Asks every member that `through` names.
     pub(super) async fn ask(network: &SharedNetwork, through: GetStatusResponse) -> Self {
-        let look = async || Self::of(through.cluster_id.clone(), &statuses(network, through.clone()).await);
-        let health = look().await;
-        if !health.may_be_transient {
-            return health;
+        let mut answers = statuses(network, through.clone()).await;
+        if Self::of(through.cluster_id.clone(), &answers).may_be_transient {
+            sleep(SECOND_LOOK_AFTER).await;
+            answers = statuses(network, through.clone()).await;
         }
-        sleep(SECOND_LOOK_AFTER).await;
-        look().await
+        let mut health = Self::of(through.cluster_id, &answers);
+        health.problems.extend(compare_logs::problems(network, &answers).await);
+        Self { healthy: health.problems.is_empty(), ..health }
     }
 
     /// What the answers come to. Pure.
@@ -91,8 +93,9 @@ impl Health {
             node
         });
         let mut nodes: Vec<NodeHealth> = nodes.collect();
-        let statuses: Vec<&GetStatusResponse> =
-            answers.values().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
+        // A node whose disk was rolled back counts for no quorum, and its view says nothing about the cluster.
+        let statuses = answers.values().filter_map(|(_, answer)| answer.as_ref().ok());
+        let statuses: Vec<&GetStatusResponse> = statuses.filter(|status| !status.is_rolled_back).collect();
         let mut ids: BTreeSet<u32> =
             statuses.iter().flat_map(|status| status.shards.iter().map(|shard| shard.shard)).collect();
         let newest = statuses.iter().max_by_key(|status| {

@@ -4,6 +4,7 @@ mod admin;
 mod backup;
 mod backup_scope;
 mod cells;
+mod compare_logs;
 mod first_nodes;
 mod gateways;
 mod groups;
@@ -27,8 +28,8 @@ use futures::future::BoxFuture;
 /// A node of the cluster that orders MLS groups.
 ///
 /// To create a cluster, start three or five nodes with `serve` and run `admin bootstrap` once. Add nodes
-/// later with `admin add-learner` and `admin promote`, and remove them with `admin remove`. Never reuse a
-/// node id: if a node loses its disk, remove the node and add the machine again under a new id.
+/// later with `admin add-learner` and `admin promote`, and remove them with `admin remove`. If a node
+/// loses its disk, remove the node, and add the machine again with an empty data directory.
 ///
 /// Example: three nodes on one machine, without TLS (see docs/operate/certificates.md for certificates):
 ///

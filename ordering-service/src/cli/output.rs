@@ -31,6 +31,7 @@ pub(super) fn status(status: &GetStatusResponse) -> Value {
         "version": status.version,
         "ready": status.not_ready.is_empty(),
         "not_ready": known(&status.not_ready),
+        "is_rolled_back": status.is_rolled_back,
         "clock_ahead_ms": status.clock_ahead_ms,
         "disk_free_bytes": status.disk_free_bytes,
         "shards": status.shards.iter().map(shard).collect::<Vec<_>>(),

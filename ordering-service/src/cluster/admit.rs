@@ -210,6 +210,7 @@ pub(crate) async fn ask(node: Arc<Node>, join: Join, end: CancellationToken) {
     };
     tokio::select! {
         () = end.cancelled() => {}
+        () = node.identity.receipts.rolled_back() => {}
         () = asking => {}
     }
 }
@@ -227,6 +228,10 @@ async fn ask_one(node: &Node, join: &Join, seed: &str) -> Result<(), String> {
     // The seed answers when everything was copied.
     let limit = limits::LEARNER_TIMEOUT + Duration::from_secs(30);
     match timeout(limit, client(channel).admit(request)).await {
+        Ok(Ok(_)) if node.identity.cluster().is_none() => {
+            let id = node.identity.node_id;
+            Err(format!("the cluster still lists node {id} with its former disk: run `admin remove {id}`"))
+        }
         Ok(Ok(_)) => Ok(()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err(format!("no answer within {limit:?}")),

@@ -37,7 +37,7 @@ enum Verdict {
 /// Returns when this node can stop without taking a quorum with it, when `interrupt` completes, or after `stop_hold` at the latest.
 pub(crate) async fn until_dispensable(node: &Node, interrupt: impl Future) {
     let limit = node.config.stop_hold;
-    if limit.is_zero() {
+    if limit.is_zero() || node.identity.receipts.is_rolled_back() {
         return;
     }
     let cause = tokio::select! {

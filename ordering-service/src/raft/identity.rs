@@ -3,6 +3,7 @@
 use concordat_proto::raft::v1::Hello;
 use parking_lot::RwLock;
 
+use super::receipts::Receipts;
 use crate::types::{NodeId, NodeInfo};
 
 /// The cluster that a node belongs to.
@@ -20,6 +21,7 @@ pub struct Identity {
     pub node_id: NodeId,
     /// Drawn at random when the storage was created.
     pub disk_id: [u8; 16],
+    pub(crate) receipts: Receipts,
     cluster: RwLock<Option<Cluster>>,
 }
 
@@ -51,12 +53,22 @@ pub enum Stranger {
          again under a node id that was never used"
     )]
     OtherDisk { node_id: NodeId },
+    #[error(
+        "the disk of node {node_id} was rolled back: node {witness} has seen it store votes or entries that it no longer has, so it \
+         counts for no quorum. Replace the disk: run `admin remove {node_id}` at another node, and start node {node_id} with an empty \
+         data directory"
+    )]
+    RolledBack { node_id: NodeId, witness: NodeId },
 }
 
 impl Identity {
     /// As the marker says.
     pub fn new(node_id: NodeId, disk_id: [u8; 16], cluster: Option<Cluster>) -> Self {
-        Self { node_id, disk_id, cluster: RwLock::new(cluster) }
+        Self { node_id, disk_id, receipts: Receipts::default(), cluster: RwLock::new(cluster) }
+    }
+
+    pub(crate) fn with_receipts(self, receipts: Receipts) -> Self {
+        Self { receipts, ..self }
     }
 
     /// The cluster, once the node belongs to one.
@@ -77,6 +89,8 @@ impl Identity {
             disk_id: self.disk_id.to_vec().into(),
             to_node_id: to,
             to_disk_id: if to_disk == [0; 16] { Vec::new().into() } else { to_disk.to_vec().into() },
+            started_at: Some(self.receipts.started_at()),
+            receipt: self.receipts.of(&to_disk),
         }
     }
 
@@ -109,7 +123,7 @@ impl Identity {
         if known.is_some_and(|known| hello.disk_id != known.disk_id[..]) {
             return Err(Stranger::OtherDisk { node_id: hello.node_id });
         }
-        Ok(())
+        self.receipts.check(hello)
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use concordat_proto::raft::v1::{Hello, peers_client::PeersClient};
+use concordat_proto::raft::v1::{DiskPosition, Hello, peers_client::PeersClient};
 use parking_lot::Mutex;
 use service_kit::{channel::Channel, net::SharedNetwork};
 use tokio::time::{Instant, timeout};
@@ -101,6 +101,11 @@ impl Peer {
     /// What this node says about itself, and whom it means.
     pub fn hello(&self) -> Option<Hello> {
         Some(self.identity.hello(self.node_id, self.info.disk_id))
+    }
+
+    /// Keeps the position that the peer has reported for its disk.
+    pub(super) fn keep_receipt(&self, position: DiskPosition) {
+        self.identity.receipts.keep(self.info.disk_id, position);
     }
 
     /// Makes one request, for at most `limit`.

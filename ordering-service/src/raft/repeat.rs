@@ -46,6 +46,7 @@ impl Repeater {
         };
         let answer: PingResponse = peer.ask(limit, exchange).await?;
         peer.set_takes_repeats(answer.rules >= REPEATS);
+        answer.position.inspect(|position| peer.keep_receipt(*position));
         Ok(answer)
     }
 

@@ -21,7 +21,7 @@ use openraft::{
 };
 use tokio::time::Instant;
 
-use super::{compaction::Compaction, wire};
+use super::{candidacy::Candidacy, compaction::Compaction, wire};
 use crate::{
     storage::{
         ShardReader, Snapshot, StateMachine,
@@ -48,6 +48,7 @@ pub struct Shard {
     id: ShardId,
     pub(super) raft: Raft,
     reader: ShardReader,
+    candidacy: Arc<Candidacy>,
     server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
     /// The last log entry that was on disk when the node started.
@@ -90,7 +91,7 @@ pub struct Progress {
 
 impl Shard {
     /// Wraps a running Raft group.
-    pub fn new(id: ShardId, raft: Raft, reader: ShardReader) -> Self {
+    pub(crate) fn new(id: ShardId, raft: Raft, reader: ShardReader, candidacy: Arc<Candidacy>) -> Self {
         let started_with = raft.metrics().borrow_watched().last_log_index;
         let (server, data, feature_level) = (raft.server_metrics(), raft.data_metrics(), AtomicU32::new(0));
         Self {
@@ -99,6 +100,7 @@ impl Shard {
             data,
             raft,
             reader,
+            candidacy,
             started_with,
             started_at: Instant::now(),
             is_recovered: AtomicBool::new(false),
@@ -123,10 +125,7 @@ impl Shard {
 
     /// Whether this node answers gateways for the shard. A voter does even if its catalogue is behind, because it may be elected.
     pub(crate) fn is_served(&self) -> bool {
-        let votes = || {
-            let server = self.server.borrow_watched();
-            server.membership_config.voter_ids().any(|voter| voter == server.id)
-        };
+        let votes = || self.candidacy.is_voter(self.server.borrow_watched().membership_config.membership());
         !self.is_closed() && (!self.is_hidden.load(Ordering::Relaxed) || votes())
     }
 
@@ -380,11 +379,14 @@ impl Shard {
         &self,
         requests: impl Stream<Item = wire::AppendRequest> + Send + 'static,
     ) -> impl Stream<Item = Result<wire::AppendResult, Stopped>> {
+        let candidacy = self.candidacy.clone();
+        let requests = requests.inspect(move |request| candidacy.before_entries(&request.entries));
         self.raft.stream_append(requests).map(|result| result.map_err(|why| self.stopped(why)))
     }
 
     /// Takes in a snapshot of the leader with this vote, and gives the vote here.
     pub async fn install_snapshot(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, Stopped> {
+        self.candidacy.before_membership(&snapshot.meta.last_membership);
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         Ok(installed.map_err(|why| self.stopped(why))?.vote)
     }
@@ -392,6 +394,7 @@ impl Shard {
     /// Answers a heartbeat, once the entries received so far are on disk. openraft would answer earlier, and a node whose disk hangs would
     /// count for a quorum that commits nothing.
     pub async fn append(&self, request: wire::AppendRequest) -> Result<wire::AppendResult, Stopped> {
+        self.candidacy.before_entries(&request.entries);
         let answer = self.raft.append_entries(request).await.map_err(|why| self.stopped(why))?;
         let last = self.data.borrow_watched().last_log;
         if let Some(last) = last.filter(|_| answer.is_ok()) {

@@ -8,6 +8,7 @@ use std::{
 use service_kit::rng::Randomness;
 
 use super::{
+    candidacy::Candidacy,
     network::ShardNetwork,
     peer::Peers,
     shard::{Raft, Shard, SharedShard},
@@ -59,13 +60,16 @@ pub struct ShardParts {
     pub timing: Arc<Timing>,
     /// Entries between two snapshots of a log.
     pub snapshot_every: u64,
+    /// The most entries in one append request.
+    pub replication_entries: u64,
     pub randomness: Randomness,
 }
 
 impl Shards {
     /// Starts the directory, the data shards on the disk, and the shards 1 to `bootstrapped`.
     pub async fn start(bootstrapped: u32, parts: ShardParts) -> Result<Self, StartError> {
-        let config = Arc::new(raft_config(&parts.timing, parts.snapshot_every)?);
+        let config = raft_config(&parts.timing, parts.snapshot_every)?;
+        let config = Arc::new(openraft::Config { max_payload_entries: parts.replication_entries, ..config });
         let directory = start_one(DIRECTORY, &parts, &config).await?;
         let shards = Self { directory, data: std::array::from_fn(|_| OnceLock::new()), parts, config };
         for id in (1..=bootstrapped).chain(shards.parts.storage.shards()) {
@@ -181,7 +185,10 @@ async fn start_one(
     let node_id = parts.peers.identity().node_id;
     let raft = Raft::new(node_id, config.clone(), network, opened.log, opened.state_machine).await;
     let raft = raft.map_err(|e| StartError::Raft { shard: id, message: e.to_string() })?;
-    Ok(Arc::new(Shard::new(id, raft, opened.reader)))
+    // Long enough for every peer to have pinged this node twice.
+    let grace = parts.timing.suspect_quorum_after * 2;
+    let candidacy = Candidacy::start(raft.clone(), parts.peers.identity().clone(), grace);
+    Ok(Arc::new(Shard::new(id, raft, opened.reader, candidacy)))
 }
 
 impl SharedShards {

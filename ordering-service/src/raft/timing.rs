@@ -41,9 +41,10 @@ pub(crate) fn raft_config(
         election_timeout_max: ms(timing.lease()),
         quorum_loss_probe_interval: Some(ms(timing.quorum_loss_probe)),
         enable_pre_vote: Some(true),
+        // `Candidacy` turns elections on.
+        enable_elect: false,
         // A leader's state machine may be behind its disk after a restart, so it has to be elected again.
         enable_leader_restore: Some(false),
-        max_payload_entries: limits::REPLICATION_ENTRIES,
         max_append_entries: Some(limits::APPEND_ENTRIES),
         api_batch_capacity: Some(limits::PROPOSAL_BATCH),
         install_snapshot_timeout: ms(limits::SNAPSHOT_PROGRESS_TIMEOUT),

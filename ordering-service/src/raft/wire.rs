@@ -17,6 +17,8 @@ pub struct Malformed(pub &'static str);
 
 /// What a leader asks a follower to append.
 pub(crate) type AppendRequest = rpc::AppendEntriesRequest<TypeConfig>;
+/// Why a follower did not append.
+pub(crate) type AppendError = rpc::AppendError<TypeConfig>;
 /// What became of one append request of a stream.
 pub(crate) type AppendResult = rpc::AppendResult<TypeConfig>;
 

@@ -13,6 +13,7 @@ pub mod log;
 pub mod marker;
 pub mod metrics;
 pub mod options;
+pub(crate) mod receipts;
 pub mod salvage;
 pub mod snapshot;
 pub mod space;
@@ -25,7 +26,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::Path,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::AtomicU64},
 };
 
 use bytes::Bytes;
@@ -40,6 +41,7 @@ use self::{
         sweeper::{Sweep, Sweeper},
         writer::Pipeline,
     },
+    receipts::StoredReceipts,
     space::{FileSystem, Room},
     state::shard::ShardState,
     synced::SyncWatermark,
@@ -76,6 +78,7 @@ struct Inner {
     cell: Mutex<DiskCell>,
     /// For [`Storage::sync_committed`]: the commit index of each shard that it has synced.
     synced_commits: Mutex<BTreeMap<ShardId, LogId>>,
+    synced_blocks: Arc<AtomicU64>,
     room: Room,
     medium: Arc<dyn Medium>,
     database: Arc<Database>,
@@ -106,6 +109,7 @@ impl Storage {
         let database =
             Arc::new(Database::open(path, SyncWatermark::exists(path), options.block_cache_bytes)?);
         let medium = SegmentMedium::open(path, marker.disk_id, options.segment_bytes)?;
+        let synced_blocks = medium.synced_blocks();
         let medium = (options.wrap_medium)(Arc::new(medium));
         let pipeline = Pipeline::start(medium.clone(), options.log_cache_bytes, options.on_fatal)?;
         let sweeper = Arc::new(Sweeper::start(pipeline.queue().clone(), medium.clone())?);
@@ -119,6 +123,7 @@ impl Storage {
             marker: Mutex::new(marker),
             cell: Mutex::new(DiskCell::read(path)?),
             synced_commits: Mutex::default(),
+            synced_blocks,
             room: Room::new(disk, options.disk_reserve_bytes),
             medium,
             database,
@@ -169,6 +174,20 @@ impl Storage {
             *cell = new;
         }
         Ok(())
+    }
+
+    /// The number of blocks that the log has synced since the disk was created. It grows with every vote and append of any shard.
+    pub(crate) fn synced_blocks(&self) -> Arc<AtomicU64> {
+        self.0.synced_blocks.clone()
+    }
+
+    pub(crate) fn receipts(&self) -> Result<StoredReceipts, StorageError> {
+        StoredReceipts::read(&self.0.directory, self.marker().disk_id)
+    }
+
+    /// Durable when it returns. Calls must not overlap.
+    pub(crate) fn set_receipts(&self, receipts: &StoredReceipts) -> Result<(), StorageError> {
+        receipts.write(&self.0.directory, self.marker().disk_id)
     }
 
     /// Makes a shard's commit index durable, so that a restart applies at least what is applied now without hearing from a leader.

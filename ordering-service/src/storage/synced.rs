@@ -14,6 +14,10 @@ use std::{
     io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
@@ -29,11 +33,12 @@ const SLOT_BYTES: usize = 512;
 pub(crate) struct SyncWatermark {
     path: PathBuf,
     file: File,
+    /// Changed under the lock, and read without it, because the lock is held during a sync.
+    pub(crate) number: Arc<AtomicU64>,
     state: Mutex<State>,
 }
 
 struct State {
-    number: u64,
     synced_at: Instant,
     dirty: bool,
 }
@@ -69,20 +74,20 @@ impl SyncWatermark {
             let detail = "no slot has a valid checksum".into();
             return Err(StorageError::Corrupt { what: path.display().to_string(), detail });
         };
-        let state = State { number, synced_at: Instant::now(), dirty: false };
-        Ok((SyncWatermark { path, file, state: Mutex::new(state) }, number))
+        let state = State { synced_at: Instant::now(), dirty: false };
+        Ok((SyncWatermark { path, file, number: Arc::new(number.into()), state: Mutex::new(state) }, number))
     }
 
     /// A sync that covers everything up to `number` has returned.
     pub(crate) fn record(&self, number: u64) -> Result<(), StorageError> {
         let mut state = self.state.lock();
-        if number <= state.number {
+        if number <= self.number.load(Ordering::Acquire) {
             return Ok(());
         }
         let at = (number % 2) * SLOT_BYTES as u64;
         let written = self.file.write_all_at(&slot(number), at);
         written.map_err(|error| StorageError::file("writing", &self.path, &error))?;
-        state.number = number;
+        self.number.store(number, Ordering::Release);
         state.dirty = true;
         if state.synced_at.elapsed() >= Duration::from_millis(SYNCED_MARK_INTERVAL_MS) {
             self.sync(&mut state)?;

@@ -14,6 +14,7 @@ mod membership;
 mod operating;
 mod reads;
 mod retention;
+mod rollback;
 mod services;
 mod site_copy;
 mod stopping;

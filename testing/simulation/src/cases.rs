@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     dishonest,
     machine::{self, Syncs},
+    plan::{Fault, Planned, isolate},
     wire::{GATEWAYS, LOCAL, Party},
     world::{End, World},
 };
@@ -50,6 +51,12 @@ pub enum Case {
     DishonestMember,
     /// A member of a demls group poses as others, and is removed on a branch.
     DishonestDemlsMember,
+    /// The first node of a cluster that has grown returns with an empty disk, and is cut off while it copies the log.
+    ReusedId,
+    /// A disk loses entries that only the leader has as well. The leader fails, and the third node does not have them.
+    RolledBackVoter,
+    /// The disk of the first node is rolled back to when it was the only voter.
+    RolledBackToOneNode,
 }
 
 impl Case {
@@ -90,6 +97,17 @@ impl Case {
             Self::HungDisks => hung_disks(world, leader, others).await?,
             Self::DishonestMember => dishonest::play(world, GroupKind::Mls).await?,
             Self::DishonestDemlsMember => dishonest::play(world, GroupKind::Demls).await?,
+            Self::ReusedId => {
+                let reuse = Planned { at: Duration::ZERO, lasts: SERVED_WITHIN, fault: Fault::ReuseId(1) };
+                reuse.happen(world).await?;
+            }
+            Self::RolledBackVoter => rolled_back_voter(world, load).await?,
+            Self::RolledBackToOneNode => {
+                world.roll_back(1)?;
+                world.names_its_rollback(1).await?;
+                // The rules fail the run if it leads meanwhile.
+                sleep(SERVED_WITHIN).await;
+            }
             Self::Night => machine::stand_still(Duration::from_secs(8 * 3600)),
         }
         Ok(load.progress(ANSWERS, SERVED_WITHIN).await?)
@@ -139,6 +157,23 @@ async fn delayed_answers(world: &World) -> anyhow::Result<()> {
     let is_stale = read.is_ok_and(|answer| !answer.get_ref().found);
     anyhow::ensure!(!is_stale, "a linearizable read misses what was accepted before it began");
     Ok(())
+}
+
+/// Nodes 1 and 3 are a majority, but must not elect a leader: only node 2 has what was accepted last.
+async fn rolled_back_voter(world: &World, load: &Load) -> anyhow::Result<()> {
+    world.take_snapshot(1)?;
+    load.progress(4 * ANSWERS, 10 * SERVED_WITHIN).await?;
+    sleep(Duration::from_millis(500)).await;
+    isolate(world, 3, async {
+        load.progress(4 * ANSWERS, 10 * SERVED_WITHIN).await?;
+        world.end_node(2, End::Killed)?;
+        world.roll_back(1)
+    })
+    .await?;
+    sleep(2 * SERVED_WITHIN).await;
+    world.names_its_rollback(1).await?;
+    world.start_again(2)?;
+    Ok(load.progress(ANSWERS, 10 * SERVED_WITHIN).await?)
 }
 
 /// The leader can commit nothing, so it must not report a quorum: DeMLS groups would wait instead of continuing on branches.

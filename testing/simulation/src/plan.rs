@@ -62,6 +62,10 @@ pub enum Fault {
     MoveLeader(u32, u64),
     /// An operator puts a new node in the place of this one.
     ReplaceNode(u64),
+    /// An operator removes a node, and adds it again under its id with an empty disk. It is isolated as soon as it begins to copy.
+    ReuseId(u64),
+    /// A node is started from a snapshot of its disk that was taken before the clients began.
+    RollBack(u64),
 }
 
 impl Fault {
@@ -178,6 +182,28 @@ pub fn draw(
     plan
 }
 
+/// In one plan of three, puts a reused id or a rollback in the place of the last fault. It has a generator of its own, so that the rest of a
+/// seed stays the same.
+pub fn misuse_a_disk(rng: &mut ChaCha8Rng, plan: &mut [Planned], nodes: u64) {
+    // Only the first node can have been the only voter.
+    let node = if rng.random() { 1 } else { rng.random_range(1..=nodes) };
+    let fault = match rng.random_range(0..6) {
+        0 => Fault::ReuseId(node),
+        1 => Fault::RollBack(node),
+        _ => return,
+    };
+    let Some((last, others)) = plan.split_last_mut() else { return };
+    *last = Planned { fault, lasts: LASTS_MAX.mul_f64(rng.random_range(0.5..1.5)), ..*last };
+    // What only this disk has must be on the others.
+    for planned in others {
+        if let Fault::DamagedDisk(other, _) | Fault::LyingSync(other) | Fault::ReplaceNode(other) =
+            planned.fault
+        {
+            planned.fault = Fault::FreezeNode(other);
+        }
+    }
+}
+
 fn fault(rng: &mut ChaCha8Rng, nodes: u64, common: &Common, parties: &[Party]) -> Fault {
     let (shards, gateways) = (common.data_shards, common.gateways);
     let node = rng.random_range(1..=nodes);
@@ -223,6 +249,22 @@ fn split(rng: &mut ChaCha8Rng) -> Fault {
     Fault::Split(rng.random::<u64>() & bits)
 }
 
+/// Cuts all links of a party until `meanwhile` completes.
+pub async fn isolate<T>(world: &World, party: Party, meanwhile: impl Future<Output = T>) -> T {
+    let wire = world.wire();
+    let others: Vec<Party> = world.parties().into_iter().chain([CLIENTS]).filter(|p| *p != party).collect();
+    for other in &others {
+        wire.cut(party, *other);
+        wire.cut(*other, party);
+    }
+    let result = meanwhile.await;
+    for other in others {
+        wire.mend(party, other);
+        wire.mend(other, party);
+    }
+    result
+}
+
 impl Planned {
     /// Lets it happen when it is time, and mends it.
     pub async fn happen(self, world: &World) -> anyhow::Result<()> {
@@ -261,19 +303,7 @@ impl Planned {
                 sleep(self.lasts).await;
                 wire.mend(from, to);
             }
-            Fault::Isolate(party) => {
-                let others: Vec<Party> =
-                    world.parties().into_iter().chain([CLIENTS]).filter(|p| *p != party).collect();
-                for other in &others {
-                    wire.cut(party, *other);
-                    wire.cut(*other, party);
-                }
-                sleep(self.lasts).await;
-                for other in others {
-                    wire.mend(party, other);
-                    wire.mend(other, party);
-                }
-            }
+            Fault::Isolate(party) => isolate(world, party, sleep(self.lasts)).await,
             Fault::Slow(from, to, way) => {
                 wire.set_way(from, to, Some(way));
                 sleep(self.lasts).await;
@@ -334,6 +364,16 @@ impl Planned {
                 _ = timeout(LASTS_MAX, world.admin(node).transfer_leader(shard, node)).await;
             }
             Fault::ReplaceNode(node) => world.replace_node(node, node + NEW_NODES).await?,
+            Fault::ReuseId(node) => {
+                world.empty_node(node).await?;
+                let party = Party::try_from(node)?;
+                let interruption = async {
+                    world.begins_to_copy(node).await;
+                    isolate(world, party, sleep(self.lasts)).await;
+                };
+                tokio::join!(world.add_voter(node), interruption).0?;
+            }
+            Fault::RollBack(node) => world.roll_back(node)?,
         }
         tracing::info!("is over: {self}");
         Ok(())

@@ -1,6 +1,9 @@
 //! What must hold at every moment, whatever goes wrong. Nodes are looked into directly: no answer of theirs is needed.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use mls_gateway::demls::GroupRows;
 use ordering_service::{Progress, node::Node, storage::LogId};
@@ -31,8 +34,10 @@ struct Seen {
     applied: BTreeMap<(u32, u64), LogId>,
     /// The voters that each shard was formed with.
     first_voters: BTreeMap<u32, Vec<u64>>,
-    /// Where each node stood in each shard after its last step.
-    nodes: BTreeMap<(u64, u32), (Vote, Progress)>,
+    /// Where each disk stood in each shard after its last step.
+    disks: BTreeMap<([u8; 16], u32), (Vote, Progress)>,
+    /// Nodes that may forget votes, because the run rolls their disks back.
+    rolled_back: BTreeSet<u64>,
 }
 
 impl Rules {
@@ -49,12 +54,24 @@ impl Rules {
             // A log with one entry has the membership that the shard was formed with.
             let first = (progress.last == Some(0)).then(|| shard.metrics().membership_config);
             let first = first.filter(|first| first.log_id().as_ref().is_some_and(|id| id.index == 0));
+            let (id, disk_id) = (node.identity.node_id, node.identity.disk_id);
+            let is_foreign = || shard.node(id).is_some_and(|member| member.disk_id != disk_id);
+            assert!(
+                progress.leads_in.is_none() || !is_foreign(),
+                "node {id} leads shard {} by a membership that names another disk",
+                shard.id()
+            );
             let mut seen = self.0.lock();
             if let Some(first) = first {
-                seen.check_formed(node.identity.node_id, shard.id(), first.voter_ids().collect());
+                seen.check_formed(id, shard.id(), first.voter_ids().collect());
             }
-            seen.check(node.identity.node_id, shard.id(), vote, progress);
+            seen.check((id, disk_id), shard.id(), vote, progress);
         }
+    }
+
+    /// The disk of this node is going to be rolled back. All rules still hold, except that it may forget its votes.
+    pub fn expect_rollback(&self, node: u64) {
+        self.0.lock().rolled_back.insert(node);
     }
 
     /// These shards go back to a backup, on new nodes: their logs may differ from now on.
@@ -69,12 +86,12 @@ impl Seen {
         assert_eq!(*first, voters, "node {node} has formed shard {shard} a second time, with other voters");
     }
 
-    fn check(&mut self, node: u64, shard: u32, vote: Vote, progress: Progress) {
-        let before = self.nodes.insert((node, shard), (vote, progress));
+    fn check(&mut self, (node, disk_id): (u64, [u8; 16]), shard: u32, vote: Vote, progress: Progress) {
+        let before = self.disks.insert((disk_id, shard), (vote, progress));
         if before == Some((vote, progress)) {
             return;
         }
-        let voted = before.and_then(|(vote, _)| vote);
+        let voted = before.and_then(|(vote, _)| vote).filter(|_| !self.rolled_back.contains(&node));
         assert!(voted <= vote, "node {node} has forgotten a vote for shard {shard}: {voted:?}, now {vote:?}");
         let Progress { leads_in, last, applied } = progress;
         if let Some(term) = leads_in {

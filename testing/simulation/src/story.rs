@@ -26,7 +26,7 @@ use crate::{
     unordered::Unordered,
     voyage::{self, Kind},
     wire::{LOCAL, Way, Wire},
-    world::{Common, End, Sites, World},
+    world::{Common, End, Sites, World, gateway_party},
 };
 
 /// How long things go wrong.
@@ -37,6 +37,8 @@ const PEOPLE_ONE_IN: u32 = 4;
 const POLICIES_ONE_IN: u32 = 3;
 /// ... and in one of so many, hours pass after the trouble.
 const NIGHT_ONE_IN: u32 = 5;
+/// One in so many clusters has grown from one node. So has every cluster in which a node id is reused.
+const GROWN_ONE_IN: u32 = 4;
 /// Once nothing goes wrong any more, clients get on within this time.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -58,6 +60,7 @@ pub struct Story {
 }
 
 /// What a run consists of, beside its load.
+#[derive(Default)]
 struct Script {
     plan: Vec<Planned>,
     case: Option<Case>,
@@ -67,6 +70,10 @@ struct Script {
     policies: Option<u64>,
     /// How long all machines stand still after the trouble.
     night: Option<Duration>,
+    /// The cluster is formed of one node, and the others are added.
+    is_grown: bool,
+    /// Logs are copied in small parts, so that a new disk sees the first memberships without the later ones.
+    reuses_id: bool,
 }
 
 /// What a run came to.
@@ -151,21 +158,6 @@ async fn tell(Story { seed, without, syncs, case, .. }: Story) -> anyhow::Result
         has_older_nodes: !matches!(case, Some(Case::DishonestMember | Case::DishonestDemlsMember)),
     };
     let wire = Wire::begin(seed::rng(seed, 2), way)?;
-    let rules = Rules::default();
-    let world = Arc::new(World::new(
-        wire,
-        PathBuf::new(),
-        common.clone(),
-        Arc::new(move |node| rules.after_step(node)),
-    ));
-    for id in 1..=nodes {
-        world.start_node(id)?;
-    }
-    world.bootstrap().await?;
-    for number in 1..=common.gateways {
-        world.start_gateway(number)?;
-    }
-
     let mut options = LoadOptions {
         groups: 2,
         clients_per_group: 2,
@@ -179,11 +171,24 @@ async fn tell(Story { seed, without, syncs, case, .. }: Story) -> anyhow::Result
     };
     let script = if case.is_some() {
         (options.clients_per_group, options.rest) = (0, Duration::from_millis(30));
-        Script { plan: Vec::new(), case, people: None, policies: Some(0), night: None }
+        let reuses_id = case == Some(Case::ReusedId);
+        let is_grown = reuses_id || case == Some(Case::RolledBackToOneNode);
+        Script { case, policies: Some(0), is_grown, reuses_id, ..Script::default() }
     } else {
-        let plan = plan::draw(&mut of_plan(seed), TROUBLE, nodes, &common, &world.parties());
-        Script::draw(&mut rng, &common, plan, &without)
+        let parties =
+            (1..=nodes).filter_map(|id| id.try_into().ok()).chain((1..=common.gateways).map(gateway_party));
+        let mut plan = plan::draw(&mut of_plan(seed), TROUBLE, nodes, &common, &Vec::from_iter(parties));
+        let mut of_disks = seed::rng(seed, 4);
+        plan::misuse_a_disk(&mut of_disks, &mut plan, nodes);
+        let reuses_id = plan.iter().any(|planned| matches!(planned.fault, Fault::ReuseId(_)));
+        let is_grown = reuses_id || of_disks.random_ratio(1, GROWN_ONE_IN);
+        Script { is_grown, reuses_id, ..Script::draw(&mut rng, &common, plan, &without) }
     };
+    let rules = Arc::new(Rules::default());
+    let checks = rules.clone();
+    let world = World::new(wire, PathBuf::new(), common, Arc::new(move |node| checks.after_step(node)));
+    let world = Arc::new(world.with_replication_entries(script.reuses_id.then_some(2)));
+    set_up(&world, &script, &rules, nodes).await?;
     let (seen, read) = live_through(&world, &script, &options).await?;
     let (faults, took, trace) = (script.plan.len(), machine::now(), machine::seen());
     Ok(Outcome { faults, seen, read, took, trace })
@@ -211,8 +216,37 @@ impl Script {
             println!("  {number}: {planned}");
             plan.push(planned);
         }
-        Self { plan, case: None, people, policies, night }
+        Self { plan, people, policies, night, ..Self::default() }
     }
+
+    /// The node whose disk one of the drawn faults rolls back.
+    fn rolled_back(&self) -> Option<u64> {
+        self.plan.iter().find_map(|planned| match planned.fault {
+            Fault::RollBack(node) => Some(node),
+            _ => None,
+        })
+    }
+}
+
+/// Forms the cluster, takes the snapshot that a rollback needs, and starts the gateways.
+async fn set_up(world: &World, script: &Script, rules: &Rules, nodes: u64) -> anyhow::Result<()> {
+    for id in 1..=nodes {
+        world.start_node(id)?;
+    }
+    if script.is_grown {
+        world.grow(script.case == Some(Case::RolledBackToOneNode)).await?;
+    } else {
+        world.bootstrap().await?;
+    }
+    if matches!(script.case, Some(Case::RolledBackToOneNode | Case::RolledBackVoter)) {
+        rules.expect_rollback(1);
+    }
+    if let Some(node) = script.rolled_back() {
+        rules.expect_rollback(node);
+        world.take_snapshot(node)?;
+        world.outdate_snapshots().await?;
+    }
+    (1..=world.common().gateways).try_for_each(|number| Ok(world.start_gateway(number)?))
 }
 
 /// Clients work while everything of `script` happens, and get on afterwards.
@@ -243,6 +277,10 @@ async fn live_through(
     try_join_all(script.plan.iter().map(|planned| planned.happen(world))).await?;
     if let Some(case) = script.case {
         case.happen(world, &load).await?;
+    }
+    if let Some(node) = script.rolled_back() {
+        world.wire().mend_all();
+        world.names_its_rollback(node).await?;
     }
     world.heal().await?;
     if let Some(night) = script.night {

@@ -99,6 +99,17 @@ fn a_leader_pauses_before_it_dials_a_dead_node_again() {
 }
 
 #[test]
+fn a_new_disk_with_a_reused_id_never_leads_by_the_membership_of_the_old_one() {
+    holds("reused-id");
+}
+
+#[test]
+fn a_disk_that_was_rolled_back_counts_for_no_quorum_and_names_the_remedy() {
+    holds("rolled-back-voter");
+    holds("rolled-back-to-one-node");
+}
+
+#[test]
 fn a_dishonest_member_poses_as_nobody_and_stays_removed() {
     holds("dishonest-member");
 }

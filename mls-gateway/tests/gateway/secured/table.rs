@@ -149,6 +149,7 @@ pub const ROWS: &[Row] = &[
     row(Server::Admin, "GetStatus"),
     row(Server::Admin, "Drain"),
     row(Server::Admin, "Examine"),
+    row(Server::Admin, "DigestLogs"),
     row(Server::Admin, "SetLogFilter"),
     row(Server::Admin, "AddShards"),
     row(Server::Admin, "GiveUpCell"),

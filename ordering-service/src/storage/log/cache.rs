@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 
 use super::{
     codec::entry_bytes,
+    digest::Digests,
     medium::{LogHead, Medium, Pin},
 };
 use crate::{
@@ -35,6 +36,7 @@ pub(crate) struct ShardLog {
     progress: Notify,
     /// Bytes cached by all shards.
     cached: Arc<AtomicUsize>,
+    pub(crate) digests: Digests,
 }
 
 struct State {
@@ -80,7 +82,14 @@ impl ShardLog {
             truncations: 0,
             failed: None,
         };
-        Ok(ShardLog { shard, medium, state: Mutex::new(state), progress: Notify::new(), cached })
+        Ok(ShardLog {
+            shard,
+            medium,
+            state: Mutex::new(state),
+            progress: Notify::new(),
+            cached,
+            digests: Digests::default(),
+        })
     }
 
     pub(crate) fn vote(&self) -> Option<Vote> {

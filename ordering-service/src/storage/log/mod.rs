@@ -5,6 +5,7 @@
 
 pub(crate) mod cache;
 pub mod codec;
+pub(crate) mod digest;
 pub mod medium;
 pub mod memory;
 pub(crate) mod segments;

@@ -2,7 +2,7 @@
 //!
 //! Each call sees one state, also while entries are applied, purged, or replaced by a snapshot.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -32,6 +32,7 @@ use crate::{
     storage::{
         error::StorageError,
         limits::{APPLIED_ENTRIES_CACHED, PAGE_ENTRIES},
+        log::digest::Digest,
         types::{LogId, StoredMembership},
         wire::DecodeError,
     },
@@ -71,6 +72,14 @@ impl ShardReader {
     /// Returns when the Raft entry at `index` is on this node's disk, or at once if the log does not hold it.
     pub(crate) async fn wait_stored(&self, index: u64) -> Result<(), StorageError> {
         self.state.log.wait_stored(index).await
+    }
+
+    /// The digest of these entries of the Raft log. Blocks while it reads, until about `deadline`.
+    pub(crate) fn digest(&self, range: Range<u64>, deadline: Instant) -> Result<Digest, StorageError> {
+        if range.end > self.last_applied().map_or(0, |last| last.index + 1) {
+            return Ok(Digest::Missing);
+        }
+        self.state.log.digests.of(&self.state.log, range, deadline)
     }
 
     pub fn shard(&self) -> ShardId {

@@ -1,5 +1,6 @@
 //! The nodes and gateways of a simulated cluster: each on a host of its own, started, ended and started again.
 
+mod disks;
 mod end;
 mod operator;
 mod regions;
@@ -104,6 +105,8 @@ pub struct World {
     regions: &'static [&'static str],
     after_step: AfterStep,
     dialer: Dialer,
+    /// The most entries in one append request, if that is less than usual.
+    replication_entries: Option<u64>,
     /// Knows every node that there ever was.
     client: OrderingClient,
     nodes: Mutex<BTreeMap<u64, Process>>,
@@ -144,7 +147,27 @@ impl World {
         let dialer = Dialer::over(wire.join(CLIENTS));
         let (nodes, gateways, ailing, lost) = <_>::default();
         let client = OrderingClient::through(dialer.clone(), Vec::new());
-        Self { wire, dir, common, regions: &[], after_step, dialer, client, nodes, gateways, ailing, lost }
+        let (regions, replication_entries) = (&[], None);
+        Self {
+            wire,
+            dir,
+            common,
+            regions,
+            after_step,
+            dialer,
+            replication_entries,
+            client,
+            nodes,
+            gateways,
+            ailing,
+            lost,
+        }
+    }
+
+    /// Leaders send at most so many entries at once, so that a short log is copied in parts, as a long one is.
+    #[must_use]
+    pub fn with_replication_entries(self, replication_entries: Option<u64>) -> Self {
+        Self { replication_entries, ..self }
     }
 
     /// The network.

@@ -46,19 +46,25 @@ impl World {
             return Ok(());
         }
         self.start_node(new)?;
-        let address = node_address(new);
-        self.change("add the new node", old, async |admin| admin.add_learner(address.clone()).await).await?;
-        self.change("promote the new node", old, async |admin| admin.promote(new).await).await?;
-        let remove = async |admin: AdminClient| match admin.remove(old).await {
-            // An earlier call was carried out, and its answer was lost.
-            Err(error) if error.to_string().contains("a node of this cluster") => Ok(()),
-            answer => answer,
-        };
+        self.add_voter_through_others(new, old).await?;
+        let remove = async |admin: AdminClient| remove_once(admin, old).await;
         self.change("remove the old node", old, remove).await?;
         self.change("remove the old node again, as after a lost answer", old, remove).await?;
         self.stop_node(old).await?;
         self.nodes.lock().remove(&old);
         Ok(())
+    }
+
+    /// Adds a running node to the cluster, unless it is a voter already.
+    pub async fn add_voter(&self, id: u64) -> anyhow::Result<()> {
+        self.add_voter_through_others(id, id).await
+    }
+
+    async fn add_voter_through_others(&self, id: u64, except: u64) -> anyhow::Result<()> {
+        let address = node_address(id);
+        self.change("add the new node", except, async |admin| admin.add_learner(address.clone()).await)
+            .await?;
+        self.change("promote the new node", except, async |admin| admin.promote(id).await).await
     }
 
     /// Asks one node after another, but not `except`, until one has carried it out.
@@ -104,5 +110,13 @@ impl World {
 
     fn is_damaged(&self, id: u64) -> bool {
         self.nodes.lock().get(&id).is_some_and(|process| process.damaged)
+    }
+}
+
+pub(super) async fn remove_once(admin: AdminClient, id: u64) -> Result<(), AdminError> {
+    match admin.remove(id).await {
+        // An earlier call was carried out, and its answer was lost.
+        Err(error) if error.to_string().contains("a node of this cluster") => Ok(()),
+        answer => answer,
     }
 }

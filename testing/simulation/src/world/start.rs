@@ -68,6 +68,7 @@ impl World {
             segment_bytes: 1 << rng.random_range(12..20),
             ..Config::local(id, process.dir.clone())
         };
+        config.replication_entries = self.replication_entries.unwrap_or(config.replication_entries);
         self.place(id, &mut config, &mut rng)?;
         let rules = if process.lives == 1 && rng.random_ratio(1, 6) && self.common.has_older_nodes {
             rng.random_range(0..NEWEST_RULES)

@@ -27,7 +27,13 @@ mod scan;
 mod tests;
 mod writer;
 
-use std::{collections::BTreeMap, fs::File, ops::Range, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    ops::Range,
+    path::Path,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -116,6 +122,11 @@ impl SegmentMedium {
         metrics::begin_log();
         medium.measure();
         Ok(medium)
+    }
+
+    /// The number of the newest synced block.
+    pub(crate) fn synced_blocks(&self) -> Arc<AtomicU64> {
+        self.synced.number.clone()
     }
 
     /// Writes the block that has gathered, into the next segment if it does not fit.
