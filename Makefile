@@ -133,9 +133,11 @@ compatibility: ## Compare the public APIs with those of the last release; ARGS="
 	scripts/compatibility/run $(ARGS)
 
 .PHONY: upgrade-check
-upgrade-check: programs ## A rolling upgrade from the programs of the last release, under load and with its clients. From then on `make test` has it, too
-	[[ -n $${CONCORDAT_OLD_BIN_DIR:-} ]] || scripts/old-programs.sh
-	CARGO="$(CARGO)" scripts/test.sh --test processes -- a_rolling_upgrade a_released_client
+upgrade-check: programs ## A rolling upgrade from each commit in .config/last-release, under load and with its clients. From then on `make test` has the first, too
+	for old in $${CONCORDAT_OLD_BIN_DIR:-$$(scripts/last-release.sh upgrades)}; do \
+		[[ -n $${CONCORDAT_OLD_BIN_DIR:-} ]] || old=$$(RELEASE_COMMIT=$$old scripts/old-programs.sh); \
+		CONCORDAT_OLD_BIN_DIR=$$old CARGO="$(CARGO)" scripts/test.sh --test processes -- a_rolling_upgrade a_released_client; \
+	done
 
 .PHONY: simulate
 simulate: ready ## Clusters on simulated machines, in which things go wrong as a seed says; SEEDS=200, FAST=1 for a night, or one alone: SEED=7

@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# Reads .config/last-release.
+# Reads .config/last-release. With RELEASE_COMMIT, that commit takes the place of the last release's.
 #
 #   scripts/last-release.sh version | commit     prints it
+#   scripts/last-release.sh upgrades             prints the commits from which upgrades are tested
 #   scripts/last-release.sh is-here              fails if this clone lacks the commit
 #   scripts/last-release.sh unpack FOLDER        writes the release's sources there
 #   scripts/last-release.sh check                checks that the changelog, the commit and its tag agree with the file
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 version=$(sed -n 's/^version=//p' .config/last-release)
-commit=$(sed -n 's/^commit=//p' .config/last-release)
+commit=${RELEASE_COMMIT:-$(sed -n 's/^commit=//p' .config/last-release)}
 
 fail() {
   echo "$*" >&2
@@ -33,6 +34,7 @@ check() {
 case ${1:-} in
   version) echo "$version" ;;
   commit) echo "${commit:0:8}" ;;
+  upgrades) echo "${commit:0:8}" && sed -n 's/^also_upgrade_from=//p' .config/last-release ;;
   is-here) is_here ;;
   unpack)
     is_here || fail "This clone lacks the commit of the last release, $commit: git fetch --unshallow"
@@ -41,5 +43,5 @@ case ${1:-} in
     git archive "$commit" | tar -x --touch -C "$2"
     ;;
   check) check ;;
-  *) fail "usage: scripts/last-release.sh version | commit | is-here | unpack FOLDER | check" ;;
+  *) fail "usage: scripts/last-release.sh version | commit | upgrades | is-here | unpack FOLDER | check" ;;
 esac
