@@ -32,7 +32,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && cp LICENSE* /notices/
 
 FROM debian:bookworm-slim
-ARG VERSION=0.1.0
+ARG VERSION=0.2.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="Concordat" \
       org.opencontainers.image.description="The delivery service for MLS groups: ordering nodes and gateways" \

@@ -44,8 +44,8 @@ python3 -m pip wheel -q --no-deps --wheel-dir "$out" --config-settings "--build-
 add_library "kotlin/made/resources/$jna"
 cp -r python/notices kotlin/made/resources/META-INF
 build_jar "$built" kotlin
-cp kotlin/target/concordat-client-0.1.0.jar "$out"
-cp kotlin/pom.xml "$out/concordat-client-0.1.0.pom"
+cp kotlin/target/concordat-client-0.2.0.jar "$out"
+cp kotlin/pom.xml "$out/concordat-client-0.2.0.pom"
 
 swift=$out/concordat-swift
 write_swift "$built" "$swift"

@@ -2,7 +2,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>concordat</groupId>
   <artifactId>concordat-client</artifactId>
-  <version>0.1.0</version>
+  <version>0.2.0</version>
   <description>MLS, DeMLS and DiMLS groups over Concordat</description>
   <licenses>
     <license><name>MIT OR Apache-2.0</name></license>

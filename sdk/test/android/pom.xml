@@ -18,7 +18,7 @@
     <dependency>
       <groupId>concordat</groupId>
       <artifactId>concordat-android</artifactId>
-      <version>0.1.0</version>
+      <version>0.2.0</version>
       <type>aar</type>
     </dependency>
     <!-- Maven cannot compile against an AAR, so the test unpacks it. -->
