@@ -129,7 +129,7 @@ fuzz: ready ## Fuzz the parsers with libFuzzer, under a cap on memory; `make tes
 	testing/fuzz/run $(ARGS)
 
 .PHONY: compatibility
-compatibility: ## Compare the public APIs with those of the last release; ARGS="proto rust typescript python kotlin"
+compatibility: ## Compare the public APIs with those of the last release; ARGS="proto rust typescript python kotlin swift"
 	scripts/compatibility/run $(ARGS)
 
 .PHONY: upgrade-check

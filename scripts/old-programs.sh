@@ -2,7 +2,7 @@
 # Builds the programs of the last release, once for this machine, and prints their folder. The rolling upgrade starts from them.
 #
 #   --print      only prints the folder
-#   --packages   also builds the release's wheel and jar, into its subfolder `packages`
+#   --packages   also builds the release's wheel, jar and Swift package, into its subfolder `packages`
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 release=$(scripts/last-release.sh commit)

@@ -243,5 +243,85 @@ class Kotlin(Cases.Comparison):
         subprocess.run(["jar", "cf", "client.jar", "concordat"], cwd=folder, check=True)
 
 
+class Swift(Cases.Comparison):
+    source = """
+        /** A comment with a { and a `public func`. */
+        public struct Attachment: Equatable, Hashable {
+            public var url: String
+            public init(url: String) { self.url = "}" }
+        }
+        #if compiler(>=6)
+        extension Attachment: Sendable {}
+        #endif
+        public struct TimelineItem {
+            public var id: String
+            public var time: UInt64
+            public init(id: String,
+                        time: UInt64) {}
+        }
+        public enum Delivery {
+            case sending, sent
+            case failed(reason: String
+            )
+        }
+        public protocol ClientProtocol: AnyObject {
+            func sync() async throws
+        }
+        public protocol TokenSource {
+            func token() throws -> String
+        }
+        open class Client: ClientProtocol {
+            required public init(unsafeFromHandle handle: UInt64) {}
+            @discardableResult open func post(text: String)async throws  -> String { try await { "" }() }
+            open func timeline(limit: UInt32 = UInt32(50), tags: [String: Int] = [:]) -> [TimelineItem] { [] }
+            open func item(_ wanted: String) -> TimelineItem { fatalError() }
+            open func leave() {}
+            open func stop() {}
+            func helper() {}
+        }
+        public extension Client { func events() -> AsyncStream<Delivery> { fatalError() } }
+        final class Adapter { public func update() {} }
+        extension Adapter: Sendable {}
+        public typealias Handler = @Sendable (_ done: UInt64) -> Void
+        public func connect(state: String) async throws -> Client { fatalError() }
+        public func FfiConverterTypeClient_lift(_ handle: UInt64) {}
+    """
+    additions = (
+        ("time: UInt64) {}", "time: UInt64, failure: String?) {}\n public var failure: String?"),
+        ("func sync() async throws", "func sync() async throws\n func search()"),
+        ("func helper() {}", "open func search() {}"),
+        ("func token() throws -> String\n        }", "func token() throws -> String\n func reset() }\n extension TokenSource { public func reset() {} }"),
+        ("_ wanted", "_ id"),
+        ("public func update() {}", ""),
+        ("extension Adapter: Sendable {}", "public enum Kind { case mls }"),
+        ("unsafeFromHandle handle: UInt64", "unsafeFromHandle handle: Int"),
+        ("_lift(_ handle: UInt64)", "_lift()"),
+    )
+    breaks = (
+        ("init(url: String)", "init(url: String, size: UInt64 = 0)", "Attachment.init(url: String) is gone"),
+        ("public var url", "public private(set) var url", "Attachment.url (setter) is gone"),
+        ("extension Attachment: Sendable {}", "", "Attachment (as Sendable) is gone"),
+        ("public var time: UInt64", "public var time: Int64", "TimelineItem.time : UInt64 is gone"),
+        ("init(id: String,", "init(failure: String?, id: String,", "TimelineItem.init(id: String, time: UInt64) is gone"),
+        ("case sending, sent", "case sending, sent, read", "Delivery.read is a new case"),
+        ("failed(reason: String", "failed(why: String", "Delivery.failed(reason: String) is gone"),
+        ("func token() throws -> String", "func token() throws -> String\n func reset()", "TokenSource.reset() is a new requirement"),
+        ("post(text:", "post(body:", "Client.post(text: String) async throws -> String is gone"),
+        ("UInt32(50)", "UInt32(20)", "has changed the default of limit: UInt32"),
+        ("-> TimelineItem {", "-> TimelineItem? {", "Client.item(_: String) -> TimelineItem is gone"),
+        ("func leave() {}", "func leave() throws {}", "Client.leave() is gone"),
+        ("open func stop", "func stop", "Client.stop() is gone"),
+        ("open class Client", "public final class Client", "Client (open) is gone"),
+        ("public extension Client", "extension Client", "Client.events() -> AsyncStream<Delivery> is gone"),
+        ("(_ done: UInt64)", "(_ done: UInt64, _ total: UInt64)", "Handler = @Sendable (_ done: UInt64) -> Void is gone"),
+        ("connect(state: String)", "connect(state: String, key: Data? = nil)", "connect(state: String) async throws -> Client is gone"),
+    )
+
+    def build(self, source: str, folder: Path) -> None:
+        sources = folder / "concordat-swift/Sources/Concordat"
+        sources.mkdir(parents=True)
+        (sources / "Concordat.swift").write_text(source)
+
+
 if __name__ == "__main__":
     unittest.main()
