@@ -117,6 +117,7 @@ impl From<StoreError> for Error {
                 ErrorReason::StateUnknown
             }
             (StoreError::File { .. } | StoreError::Damaged { .. }, _) => ErrorReason::StateDamaged,
+            _ if error.is_lost() => ErrorReason::StateDamaged,
             (StoreError::Sqlite(_), _) => ErrorReason::StateUnwritable,
         };
         // The flag is that of the command line.

@@ -60,7 +60,14 @@ pub(super) async fn serve_during(
     session: &Session,
     own: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
-    let state = &session.state;
+    let (state, client) = (&session.state, session.app.client());
+    let own = async {
+        tokio::select! {
+            biased;
+            done = own => done,
+            error = client.until_state_is_lost() => Err(error.into()),
+        }
+    };
     let bound = address(state).and_then(|address| {
         // What lies there was left behind: this process has the state file.
         let _ = std::fs::remove_file(&address);
@@ -75,12 +82,16 @@ pub(super) async fn serve_during(
             return done;
         }
     };
+    let socket = || address.metadata().ok().map(|socket| socket.ino());
+    let own_socket = socket();
     let mut commands = JoinSet::new();
     let mut own = pin!(own);
     let done = loop {
         tokio::select! {
             done = &mut own => break done,
             accepted = listener.accept(), if commands.len() < COMMANDS_MAX => match accepted {
+                // The command is meant for the file that is there now. Its process opens that when this one has ended.
+                Ok(_) if client.check_state().is_err() => {}
                 Ok((stream, _)) if is_owner(&stream, state).unwrap_or(false) => {
                     commands.spawn(serve(session.clone(), stream));
                 }
@@ -90,8 +101,11 @@ pub(super) async fn serve_during(
             _ = commands.join_next(), if !commands.is_empty() => {}
         }
     };
+    // After a deletion, it may be that of a new state.
+    if socket() == own_socket {
+        let _ = std::fs::remove_file(&address);
+    }
     drop(listener);
-    let _ = std::fs::remove_file(address);
     session.ends.cancel();
     let _ = timeout(SHUTDOWN_TIMEOUT, async { while commands.join_next().await.is_some() {} }).await;
     commands.shutdown().await;

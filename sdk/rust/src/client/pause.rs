@@ -55,6 +55,26 @@ impl Client {
         self.inner.resources.transport.disconnect(may_reconnect).await;
     }
 
+    /// Completes when the client has found that its state file was deleted or replaced. It finds out at its next write, which fails like
+    /// all later ones. A running client then closes its connection.
+    pub async fn until_state_is_lost(&self) -> StoreError {
+        self.inner.resources.store.until_lost().await;
+        StoreError::lost()
+    }
+
+    /// Fails if the state file was deleted or replaced.
+    #[doc(hidden)]
+    pub fn check_state(&self) -> Result<(), StoreError> {
+        self.with_store(|store| store.check_owner())
+    }
+
+    /// Without its state, a client must neither acknowledge anything nor keep its device from getting push notifications.
+    pub(super) async fn pause_when_state_is_lost(&self) {
+        self.until_state_is_lost().await;
+        self.set_paused(true);
+        self.disconnect(false).await;
+    }
+
     /// Locks the state file again. Another process may have used keys meanwhile, so nothing in memory is trusted.
     pub(crate) fn reacquire_store(&self) -> Result<(), Error> {
         let is_own = |store: &Store| match Identity::load(store)? {

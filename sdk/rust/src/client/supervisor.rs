@@ -176,7 +176,12 @@ impl Client {
 async fn keep_up(client: Client) {
     let (inbox, key_packages) = (client.inbox(), client.key_packages());
     let (account, timelines) = (client.account(), client.timelines());
+    let keep_state = async {
+        #[cfg(not(target_family = "wasm"))]
+        client.pause_when_state_is_lost().await;
+    };
     tokio::join!(
+        keep_state,
         inbox.watch_inbox(),
         key_packages.keep_key_packages(),
         account.keep_driving(),

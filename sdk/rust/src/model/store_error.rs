@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rusqlite::ErrorCode;
+use rusqlite::{ErrorCode, ffi};
 
 /// The state file cannot be used. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -87,8 +87,18 @@ impl KeyError {
     }
 }
 
+/// The only commit hook is the check that a state is still its client's.
+fn is_refused_commit(error: &rusqlite::Error) -> bool {
+    // The type of the code depends on the version of rusqlite.
+    let refused = ffi::Error::new(ffi::SQLITE_CONSTRAINT_COMMITHOOK);
+    error.sqlite_error().is_some_and(|error| error.extended_code == refused.extended_code)
+}
+
 fn sqlite_cause(error: &rusqlite::Error) -> String {
     match error.sqlite_error_code() {
+        _ if is_refused_commit(error) => {
+            "it was deleted or replaced while this client had it open; close this client, and open the state again".into()
+        }
         Some(ErrorCode::OutOfMemory) => {
             "out of memory; after a push, the app has to read this backlog itself".into()
         }
@@ -116,6 +126,17 @@ impl StoreError {
             StoreError::File { source, .. } => KeyError::within(source),
             _ => None,
         }
+    }
+
+    /// Whether the state was deleted or replaced while it was open. No later write succeeds: close the client, and open the state again.
+    pub fn is_lost(&self) -> bool {
+        matches!(self, StoreError::Sqlite(error) if is_refused_commit(error))
+    }
+
+    #[cfg(not(target_family = "wasm"))]
+    pub(crate) fn lost() -> Self {
+        let error = ffi::Error::new(ffi::SQLITE_CONSTRAINT_COMMITHOOK);
+        StoreError::Sqlite(rusqlite::Error::SqliteFailure(error, None))
     }
 
     pub(crate) fn open(path: &Path, error: rusqlite::Error) -> Self {

@@ -7,14 +7,14 @@ use std::{
     fs::{self, File, OpenOptions},
     io,
     os::unix::fs::{MetadataExt, OpenOptionsExt, fchown},
-    path::{Path, PathBuf},
+    path::Path,
     thread,
     time::{Duration, Instant},
 };
 
 use rustix::fs::{FlockOperation, OFlags, flock};
 
-use super::beside;
+use super::{beside, owner::Name};
 use crate::model::StoreError;
 
 /// Ends the name of a plain state's lock file.
@@ -47,12 +47,12 @@ impl Drop for Lock {
     }
 }
 
-/// A locked file next to a plain state, which exists while the state is open.
+/// A locked file next to a state, which is deleted with this if it is empty: the lock file of a plain state, or the log of an encrypted one.
 ///
-/// The state itself cannot take the `flock`: on BSD, Apple's systems and NFS it would conflict with SQLite's lock, which has to stay because
+/// A plain state itself cannot take the `flock`: on BSD, Apple's systems and NFS it would conflict with SQLite's lock, which has to stay because
 /// older clients know no other.
 pub(super) struct LockFile {
-    path: PathBuf,
+    name: Name,
     lock: Lock,
 }
 
@@ -62,25 +62,36 @@ impl LockFile {
         let real =
             state.canonicalize().map_err(|source| StoreError::File { path: state.to_owned(), source })?;
         let path = beside(&real, LOCK);
-        match lock_current(&path, wait) {
-            Ok(Some(lock)) => {
-                // A file that root leaves behind in a crash must not lock out the state's owner. Other users cannot change the owner.
-                if let (Ok(state), Ok(0)) = (fs::metadata(&real), lock.0.metadata().map(|file| file.len())) {
-                    let _ = fchown(&lock.0, Some(state.uid()), Some(state.gid()));
-                }
-                Ok(LockFile { path, lock })
-            }
-            Ok(None) => Err(StoreError::InUse { path: state.to_owned() }),
-            Err(source) => Err(StoreError::File { path, source }),
+        let taken = LockFile::at(&path, wait).map_err(|source| StoreError::File { path, source })?;
+        let taken = taken.ok_or_else(|| StoreError::InUse { path: state.to_owned() })?;
+        // A file that root leaves behind in a crash must not lock out the state's owner. Other users cannot change the owner.
+        if let (Ok(state), Ok(0)) = (fs::metadata(&real), taken.file().metadata().map(|file| file.len())) {
+            let _ = fchown(taken.file(), Some(state.uid()), Some(state.gid()));
         }
+        Ok(taken)
+    }
+
+    /// Locks the file at `path`, or a new one. `None` if it stays locked for longer than `wait`.
+    pub(super) fn at(path: &Path, wait: Duration) -> io::Result<Option<LockFile>> {
+        let Some(lock) = lock_current(path, wait)? else { return Ok(None) };
+        Ok(Some(LockFile { name: Name::of(path.to_owned(), &lock.0)?, lock }))
+    }
+
+    pub(super) fn file(&self) -> &File {
+        &self.lock.0
+    }
+
+    /// Whether the file was deleted or replaced, so that it keeps nobody out.
+    pub(super) fn is_gone(&self) -> bool {
+        self.name.is_gone()
     }
 }
 
 impl Drop for LockFile {
     fn drop(&mut self) {
-        // While it is still locked. A file with content is not a lock file, and only happens to have this name.
-        if self.lock.0.metadata().is_ok_and(|file| file.len() == 0) {
-            let _ = fs::remove_file(&self.path);
+        // While it is still locked. A file with content is a log, or only happens to have the name of a lock file.
+        if self.lock.0.metadata().is_ok_and(|file| file.len() == 0) && !self.is_gone() {
+            let _ = fs::remove_file(self.name.path());
         }
     }
 }

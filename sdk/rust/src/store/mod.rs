@@ -38,6 +38,8 @@ pub(crate) mod namespace;
 pub(crate) mod notices;
 pub(crate) mod outbox;
 pub(crate) mod outlines;
+#[cfg(unix)]
+mod owner;
 pub(crate) mod pages;
 mod records;
 #[cfg(not(target_family = "wasm"))]
@@ -110,8 +112,9 @@ pub struct Store {
     origin: Option<release::Origin>,
     #[cfg(unix)]
     snapshot: Option<std::sync::Arc<snapshot::Snapshot>>,
-    /// Of a plain state. The last field, so that it is released after the database is closed.
-    _lock: Option<LockFile>,
+    /// Of a file that is open for writing. The last field, so that it is dropped after the database is closed.
+    #[cfg(unix)]
+    owner: Option<std::sync::Arc<owner::Owner>>,
 }
 
 /// When a transaction reaches the disk.
@@ -133,9 +136,12 @@ impl Store {
 
     /// Like [`open`](Store::open), with another time to wait.
     pub fn open_within(path: &Path, wait: Duration) -> Result<Store, StoreError> {
-        let (lock, db) = connect(path, wait)?;
-        let mut store = Store::of_plain(db, path)?;
-        store._lock = lock;
+        let (_lock, db) = connect(path, wait)?;
+        #[cfg(unix)]
+        let owner = owner::Owner::of(path, _lock)?;
+        let store = Store::of_plain(db, path)?;
+        #[cfg(unix)]
+        let store = store.owned_by(owner)?;
         #[cfg(not(target_family = "wasm"))]
         let store = store.opened_from(path, None);
         Ok(store)
@@ -170,7 +176,8 @@ impl Store {
             origin: None,
             #[cfg(unix)]
             snapshot: None,
-            _lock: None,
+            #[cfg(unix)]
+            owner: None,
         }
     }
 
@@ -202,6 +209,23 @@ impl Store {
             self.checkpoint_or_warn();
         }
         result
+    }
+
+    /// Makes the check of a commit, without one: fails if the state was deleted or replaced while it was open.
+    pub(crate) fn check_owner(&self) -> Result<(), StoreError> {
+        #[cfg(unix)]
+        if self.owner.as_ref().is_some_and(|owner| !owner.check()) {
+            return Err(StoreError::lost());
+        }
+        Ok(())
+    }
+
+    /// Whether that check has failed before.
+    fn is_lost(&self) -> bool {
+        #[cfg(unix)]
+        return self.owner.as_ref().is_some_and(|owner| owner.is_lost());
+        #[cfg(not(unix))]
+        false
     }
 
     pub(crate) fn db(&self) -> &Connection {

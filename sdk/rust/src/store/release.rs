@@ -62,6 +62,7 @@ impl Store {
         check: impl FnOnce(&Store) -> Result<(), E>,
     ) -> Result<bool, E> {
         let Some(origin) = self.origin.clone().filter(|origin| origin.released.is_some()) else {
+            self.check_owner()?;
             return Ok(false);
         };
         // First, because closing the file later would drop SQLite's new lock.

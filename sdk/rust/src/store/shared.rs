@@ -5,6 +5,8 @@ use std::{
     thread,
 };
 
+use tokio::sync::watch;
+
 use super::Store;
 use crate::limits::CHECKPOINT_DELAY;
 
@@ -18,6 +20,7 @@ struct Inner {
     state: Mutex<State>,
     /// Held while the checkpoint waits for `state`. A mutex is not fair, so a busy client could otherwise keep it waiting.
     gate: Mutex<()>,
+    is_lost: watch::Sender<bool>,
 }
 
 struct State {
@@ -30,7 +33,14 @@ impl SharedStore {
     pub(crate) fn new(mut store: Store) -> Self {
         store.is_shared = true;
         let state = Mutex::new(State { store: Some(store), is_scheduled: false });
-        SharedStore(Arc::new(Inner { state, gate: Mutex::new(()) }))
+        SharedStore(Arc::new(Inner { state, gate: Mutex::new(()), is_lost: watch::Sender::new(false) }))
+    }
+
+    /// Completes when the store has found that its state was deleted or replaced.
+    #[cfg(not(target_family = "wasm"))]
+    pub(crate) async fn until_lost(&self) {
+        // The store itself keeps the sender.
+        _ = self.0.is_lost.subscribe().wait_for(|is_lost| *is_lost).await;
     }
 
     /// Runs `work` with exclusive access to the store.
@@ -39,6 +49,7 @@ impl SharedStore {
         let State { store, is_scheduled } = &mut *lock(&self.0.state);
         let store = store.as_mut().expect("the store is taken only when this is dropped");
         let result = work(store);
+        self.0.announce_loss(store);
         if !*is_scheduled && store.needs_checkpoint() {
             let inner = Arc::clone(&self.0);
             let builder = thread::Builder::new().name("checkpoint".into());
@@ -52,6 +63,11 @@ impl SharedStore {
 }
 
 impl Inner {
+    fn announce_loss(&self, store: &Store) {
+        let is_lost = store.is_lost();
+        self.is_lost.send_if_modified(|known| std::mem::replace(known, is_lost) != is_lost);
+    }
+
     /// Retries until it succeeds or the store is closed.
     fn checkpoint_later(&self) {
         loop {
@@ -59,6 +75,7 @@ impl Inner {
             let _gate = lock(&self.gate);
             let State { store: Some(store), is_scheduled } = &mut *lock(&self.state) else { return };
             store.checkpoint_or_warn();
+            self.announce_loss(store);
             *is_scheduled = store.needs_checkpoint();
             if !*is_scheduled {
                 return;

@@ -16,8 +16,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rusqlite::Connection;
+use rusqlite::{Connection, config::DbConfig};
 
+#[cfg(unix)]
+use super::owner::{Loss, Name};
 use super::{Durability, Store, beside, schema};
 use crate::model::StoreError;
 
@@ -34,6 +36,13 @@ pub(super) struct Wal {
     is_started: bool,
     /// The connection has `synchronous = OFF`.
     skips_syncs: bool,
+}
+
+#[cfg(unix)]
+impl Wal {
+    pub(super) fn name(&self) -> std::io::Result<Name> {
+        Name::of(self.path.clone(), &self.file)
+    }
 }
 
 impl Store {
@@ -102,8 +111,23 @@ impl Store {
         self.set_durability(Durability::Synced)?;
         let is_needed = self.needs_checkpoint();
         let Some(wal) = self.wal.as_mut().filter(|_| is_needed) else { return Ok(()) };
+        #[cfg(unix)]
+        if let Some(loss @ (Loss::Unlocked | Loss::Overwritten)) =
+            self.owner.as_ref().and_then(|owner| owner.find_loss())
+        {
+            if loss == Loss::Overwritten {
+                // The next client would apply it to the other contents.
+                let emptied = wal.file.set_len(0).and_then(|()| wal.file.sync_data());
+                emptied.map_err(|source| StoreError::File { path: wal.path.clone(), source })?;
+            }
+            (wal.changes_at_checkpoint, wal.is_started) = (Some(self.db.total_changes()), false);
+            return Err(StoreError::lost());
+        }
         wal.changes_at_checkpoint = None;
-        if self.db.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0))? {
+        let is_busy = self.db.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0));
+        #[cfg(unix)]
+        self.owner.iter().for_each(|owner| owner.note_contents());
+        if is_busy? {
             return Err(StoreError::InUse { path: wal.path.clone() });
         }
         wal.file.sync_data().map_err(|source| StoreError::File { path: wal.path.clone(), source })?;
@@ -115,7 +139,9 @@ impl Store {
     pub(crate) fn checkpoint_or_warn(&mut self) {
         let had_failed = self.wal.as_ref().is_some_and(|wal| wal.changes_at_checkpoint.is_none());
         match self.checkpoint() {
-            Err(error) if had_failed => tracing::debug!(%error, "the state's checkpoint has failed"),
+            Err(error) if had_failed || self.is_lost() => {
+                tracing::debug!(%error, "the state's checkpoint has failed")
+            }
             Err(error) => {
                 tracing::warn!(%error, "deleted data stays in the state's files until a checkpoint succeeds")
             }
@@ -127,6 +153,10 @@ impl Store {
 impl Drop for Store {
     fn drop(&mut self) {
         self.checkpoint_or_warn();
+        if self.check_owner().is_err() {
+            // SQLite would write to the state, and delete whichever log is at its path.
+            _ = self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
+        }
     }
 }
 

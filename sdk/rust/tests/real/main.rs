@@ -16,6 +16,7 @@ mod durability;
 mod forks;
 mod gateway;
 mod lean_commits;
+mod ownership;
 mod people;
 mod people_commands;
 mod provenance;

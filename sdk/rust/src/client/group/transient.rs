@@ -90,6 +90,8 @@ impl GroupDriver<'_> {
         if self.revoked_members() != RevokedMembers::Absent {
             self.client.context(Retries::Never).driver(self.group).drive(Goal::NoRevoked).await?;
         }
+        // No commit checks it, because nothing is stored.
+        self.with_store(|store| store.check_owner())?;
         let salt = self.rng().bytes::<SALT_BYTES>();
         let message = self.look(|mls| seal(self.crypto().as_ref(), mls, self.me(), salt, body))??.into();
         self.transport()

@@ -51,7 +51,7 @@ impl RecordsError {
 
     /// Whether SQLite has failed on an intact state, as on a full disk or during a pause.
     pub(crate) fn is_unwritable(&self) -> bool {
-        matches!(self.0.downcast_ref(), Some(crate::model::StoreError::Sqlite(_)))
+        matches!(self.0.downcast_ref(), Some(error @ crate::model::StoreError::Sqlite(_)) if !error.is_lost())
     }
 }
 

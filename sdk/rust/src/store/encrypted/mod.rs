@@ -23,7 +23,8 @@ use rusqlite::Connection;
 use self::blocks::{BLOCK_BYTES, Blocks, FORMAT, HEADER_BYTES, Keys, MAGIC};
 use super::{
     Store, beside, configure, connect,
-    lock::{Lock, private},
+    lock::{Lock, LockFile, private},
+    owner::Owner,
     schema,
     snapshot::{Source, open_if_exists},
     use_rollback_journal,
@@ -91,8 +92,9 @@ fn open_or_convert(path: &Path, key: &[u8; 32], wait: Duration, converts: bool) 
     for _ in 0..3 {
         match open(path, key, wait)? {
             Some((mut db, FORMAT)) => {
+                let owner = Owner::of(path, None)?;
                 schema::migrate(&mut db)?;
-                return Ok(Store::with_wal(db, path, LOG)?.opened_from(path, Some(key)));
+                return Ok(Store::with_wal(db, path, LOG)?.owned_by(owner)?.opened_from(path, Some(key)));
             }
             Some((db, older)) => convert(db, path, key, Some(older))?,
             None => {}
@@ -112,15 +114,20 @@ fn open(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Option<(Connectio
     if file.metadata().map_err(io)?.ino() != fs::metadata(&real).map_err(io)?.ino() {
         return Ok(None);
     }
-    let log = (format == FORMAT).then(|| beside(&real, LOG));
-    let journal = private().open(log.clone().unwrap_or_else(|| beside(&real, JOURNAL))).map_err(io)?;
+    let has_log = format == FORMAT;
+    let log = has_log.then(|| LockFile::at(&beside(&real, LOG), wait)).transpose().map_err(io)?;
+    let log = log.map(|log| log.ok_or_else(|| StoreError::InUse { path: path.to_owned() })).transpose()?;
+    let journal =
+        log.as_ref().map_or_else(|| private().open(beside(&real, JOURNAL)), |log| log.file().try_clone());
+    let journal = journal.map_err(io)?;
     let [pages, journal] = Blocks::open(format, [file, journal], &keys);
     // SQLite would take it for a new one.
     if pages.count().map_err(io)? == 0 {
         return Err(StoreError::damaged("it was cut off", "no page is left"));
     }
     sync_folder(&real).map_err(io)?;
-    let db = super::vfs::connect(Arc::new(vfs::State { pages, journal, log, lock: Some(lock) }))?;
+    let state = vfs::State { pages, journal, has_log, _log_lock: log, _lock: Some(lock) };
+    let db = super::vfs::connect(Arc::new(state))?;
     configure(&db, Duration::ZERO)?;
     Ok(Some((db, format)))
 }
@@ -140,12 +147,12 @@ fn read_header(file: &File, path: &Path, key: &[u8; 32]) -> Result<(u8, Keys), S
 pub(super) fn sources(file: File, path: &Path, key: &[u8; 32]) -> Result<Vec<Source>, StoreError> {
     let io = |source| StoreError::File { path: path.to_owned(), source };
     let (format, keys) = read_header(&file, path, key)?;
-    let log = (format == FORMAT).then(|| beside(path, LOG));
-    let beside = open_if_exists(&log.clone().unwrap_or_else(|| beside(path, JOURNAL))).map_err(io)?;
+    let has_log = format == FORMAT;
+    let beside = open_if_exists(&beside(path, if has_log { LOG } else { JOURNAL })).map_err(io)?;
     // Without a journal, the second one is never read.
     let [first, second] = [&file, beside.as_ref().unwrap_or(&file)].map(File::try_clone);
     let [pages, journal] = Blocks::open(format, [first.map_err(io)?, second.map_err(io)?], &keys);
-    let state = Arc::new(vfs::State { pages, journal, log, lock: None });
+    let state = Arc::new(vfs::State { pages, journal, has_log, _log_lock: None, _lock: None });
     let files = [("", Some(file)), (state.journal_ending(), beside)].into_iter();
     Ok(files.filter_map(|(ending, file)| Some((ending, file?, state.clone().open(ending)?))).collect())
 }
@@ -179,8 +186,8 @@ fn convert(db: Connection, path: &Path, key: &[u8; 32], format: Option<u8>) -> R
         vfs::export(&db, state)?;
         pages.select_write_ahead_log().map_err(io)?;
         new.sync_data().map_err(io)?;
-        // Nothing in them is needed: SQLite has rolled back what was unfinished.
-        for journal in ["-journal", JOURNAL] {
+        // Nothing in them is needed: SQLite has rolled back what was unfinished, and a log is that of a deleted state.
+        for journal in ["-journal", JOURNAL, LOG] {
             match fs::remove_file(beside(&real, journal)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),
                 _ => {}
@@ -211,7 +218,11 @@ fn empty_state(path: &Path, key: &[u8; 32]) -> io::Result<(File, Blocks, vfs::St
     let lock = Lock::take(&file, Duration::ZERO)?.ok_or(io::ErrorKind::WouldBlock)?;
     // Format 2 has the same pages, and the rollback journal that SQLite needs for the copy.
     let [pages, journal] = Blocks::open(2, [file.try_clone()?, journal], &keys);
-    Ok((file, pages.try_clone()?, vfs::State { pages, journal, log: None, lock: Some(lock) }))
+    Ok((
+        file,
+        pages.try_clone()?,
+        vfs::State { pages, journal, has_log: false, _log_lock: None, _lock: Some(lock) },
+    ))
 }
 
 fn sync_folder(file: &Path) -> io::Result<()> {

@@ -4,13 +4,13 @@
 //! reads as zeros, which SQLite treats as the end of the log. With a rollback journal SQLite is told that a block is a sector, which it expects to
 //! lose as a whole. In both cases it restores a torn page without reading it.
 
-use std::{ffi::c_int, fs, path::PathBuf, sync::Arc};
+use std::{ffi::c_int, sync::Arc};
 
 use rsqlite_vfs::{DeviceCharacteristics, SectorSize, VfsError, VfsErrorCode, VfsResult};
 use rusqlite::{Connection, ffi};
 
 use super::{
-    Lock,
+    Lock, LockFile,
     blocks::{BLOCK_BYTES, Block, Blocks, FRAME_BYTES, OVERHEAD_BYTES},
 };
 use crate::{
@@ -28,24 +28,17 @@ const _: () = assert!(SectorSize::DEFAULT.bytes() as usize == BLOCK_BYTES);
 pub(super) struct State {
     pub(super) pages: Blocks,
     pub(super) journal: Blocks,
-    /// The path of `journal` if that is a write-ahead log.
-    pub(super) log: Option<PathBuf>,
+    /// Whether `journal` is a write-ahead log.
+    pub(super) has_log: bool,
+    /// Keeps a state that replaces this one from sharing its log. A closed state is a single file, because this deletes an empty log.
+    pub(super) _log_lock: Option<LockFile>,
     /// `None` for a snapshot, which only reads.
-    pub(super) lock: Option<Lock>,
+    pub(super) _lock: Option<Lock>,
 }
 
 impl State {
     pub(super) fn journal_ending(&self) -> &'static str {
-        if self.log.is_some() { "wal" } else { "journal" }
-    }
-}
-
-impl Drop for State {
-    fn drop(&mut self) {
-        // A closed state is a single file. The lock is still held, and an empty log that stays does no harm.
-        if let Some(log) = self.log.as_ref().filter(|_| self.lock.is_some() && self.journal.is_empty()) {
-            _ = fs::remove_file(log);
-        }
+        if self.has_log { "wal" } else { "journal" }
     }
 }
 
@@ -84,7 +77,7 @@ impl Database for State {
 
 impl File {
     fn is_log(&self) -> bool {
-        self.is_journal && self.state.log.is_some()
+        self.is_journal && self.state.has_log
     }
 
     /// Where in the blocks SQLite's file begins.
@@ -176,9 +169,9 @@ impl Part for File {
 
     fn device_characteristics(&self) -> DeviceCharacteristics {
         // No page or frame shares a sector with another, so SQLite need not pad its commits.
-        match self.state.log {
-            Some(_) => DeviceCharacteristics::POWERSAFE_OVERWRITE,
-            None => DeviceCharacteristics::NONE,
+        match self.state.has_log {
+            true => DeviceCharacteristics::POWERSAFE_OVERWRITE,
+            false => DeviceCharacteristics::NONE,
         }
     }
 
