@@ -4,13 +4,13 @@ import { atGateway } from "./attachments.js"
 import { Client, isOfFormat1 } from "./client.js"
 import { Host } from "./core/host.js"
 import { loadPacked } from "./core/packed.js"
-import type { Tell } from "./core/protocol.js"
-import { share } from "./core/tabs.js"
+import { type Shared, share } from "./core/tabs.js"
 import { requireSecureContext } from "./error.js"
 import { credentials, identify } from "./gateway.js"
 import { IndexedDbStore } from "./indexeddb-store.js"
 import type { ClientOptions } from "./options.js"
-import { checkKeyIsGiven, seal, unseal } from "./sealed-store.js"
+import { Ownership } from "./ownership.js"
+import { checkKeyIsGiven, unseal } from "./sealed-store.js"
 import type { Store } from "./store.js"
 import { gatewayStores } from "./transfers.js"
 
@@ -46,16 +46,22 @@ export async function connect(options: ConnectOptions): Promise<Client> {
   if (isAlone) return Client.open(await IndexedDbStore.open(state), transport, options)
   // This tab may have to take over while it is offline.
   await loadPacked()
-  const lead = async (tell: Tell, abandoned: AbortSignal) => {
-    const store = await IndexedDbStore.openUnlocked(state)
-    // Another tab may have the lock from then on.
-    abandoned.addEventListener("abort", () => store.close())
-    if (abandoned.aborted) await store.close()
-    const sealed = await seal(store, options.stateKey, options.requireEncryptedState).catch(async (error) => {
-      await store.close()
-      throw error
-    })
-    return Host.open(sealed, transport, options, tell, abandoned)
+  const ownership = new Ownership(options)
+  const shared: Shared = {
+    name: state,
+    id: unlocked.id,
+    verify: async () => (await IndexedDbStore.openUnlocked(state, unlocked.id)).close(),
+    async lead(tell, abandoned, onLost) {
+      const store = await IndexedDbStore.openUnlocked(state, unlocked.id)
+      // Another tab may have the lock from then on.
+      abandoned.addEventListener("abort", () => store.close())
+      if (abandoned.aborted) await store.close()
+      const owned = await ownership.acquire(store)
+      owned.lost.addEventListener("abort", () => onLost(owned.lost.reason))
+      return Host.open(owned, transport, options, tell, abandoned)
+    },
   }
-  return Client.onCore(options, (tell) => share(state, options, tell, lead), transport)
+  const client = await Client.onCore(options, (tell) => share(shared, options, tell), transport)
+  ownership.noteCreated()
+  return client
 }

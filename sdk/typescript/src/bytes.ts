@@ -51,6 +51,9 @@ export function idOf(name: string): Bytes {
 
 export const isEqual = (a: Uint8Array, b: Uint8Array): boolean => a.length === b.length && a.every((byte, i) => byte === b[i])
 
+/** Compares two values of a store, where `undefined` is a missing one. */
+export const isSameValue = (a: Uint8Array | undefined, b: Uint8Array | undefined): boolean => (a && b ? isEqual(a, b) : a === b)
+
 export const randomBytes = (length: number): Bytes => crypto.getRandomValues(new Uint8Array(length))
 
 export function concat(parts: readonly Uint8Array[]): Bytes {

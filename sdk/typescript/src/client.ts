@@ -13,11 +13,12 @@ import { searchRequest } from "./core/queries.js"
 import type { Attachment, ConnectionState, Conversation, EncryptedFile, FoundItem, Request, SearchPage } from "./core/types.js"
 import { ConcordatError, needsCore } from "./error.js"
 import { type EventName, type Events, type Listener, Listeners, type Told } from "./events.js"
+import { isOfTsMls } from "./formats.js"
 import type { Token } from "./gateway.js"
 import type { Group, MemberSignatureKey, NewGroup, SearchOptions, WaitingChange } from "./group.js"
 import type { ClientOptions } from "./options.js"
+import { type OwnedState, Ownership } from "./ownership.js"
 import { clientIdOf, type Device, deviceOf, personOf } from "./people.js"
-import { seal, unseal } from "./sealed-store.js"
 import type { Snapshot } from "./snapshot.js"
 import type { Store } from "./store.js"
 
@@ -50,26 +51,16 @@ const borrowed = (store: Store): Store => ({
   get: (key) => store.get(key),
   list: (prefix) => store.list(prefix),
   write: (changes) => store.write(changes),
+  ...(store.writeIf && { writeIf: store.writeIf.bind(store) }),
+  ...(store.lost && { lost: store.lost }),
   close: async () => {},
 })
-
-/** A state that was deleted during a pause must not become a new device. */
-async function reopened(store: Store, { stateKey }: ClientOptions): Promise<Store> {
-  try {
-    const opened = await unseal(store, stateKey)
-    if (await opened.get("identity")) return await seal(store, stateKey, stateKey !== undefined)
-    throw new ConcordatError("STATE_DAMAGED", "the state was deleted during the pause; close this client, and connect again")
-  } catch (error) {
-    await store.close()
-    throw error
-  }
-}
 
 /** Whether a state is one of the client on ts-mls, or is to become one. */
 export async function isOfFormat1(store: Store, { engine }: ClientOptions): Promise<boolean> {
   if (engine || !hasCore) return true
   const stored = await store.get("identity")
-  return stored !== undefined && fromBinary(IdentitySchema, stored).format === 1
+  return stored !== undefined && isOfTsMls(fromBinary(IdentitySchema, stored).format)
 }
 
 /** Before anything is stored. */
@@ -116,30 +107,31 @@ export class Client {
     options: ClientOptions,
     closed: AbortController,
   ): Promise<Client> {
-    let [store, isFirst] = [given, true]
-    const nextStore = async () => {
-      if (!reopen) return borrowed(store)
-      if (!isFirst) return reopened(await reopen(), options)
-      isFirst = false
-      return store
+    const ownership = new Ownership(options)
+    let first: OwnedState | undefined
+    const nextState = async () => {
+      const state = first ?? (await ownership.acquire(reopen ? await reopen() : borrowed(given)))
+      first = undefined
+      return state
     }
     let client: Client
     try {
       check(options)
-      store = await seal(given, options.stateKey, options.requireEncryptedState)
-      if (await isOfFormat1(store, options)) {
+      first = await ownership.acquire(reopen ? given : borrowed(given))
+      if (await isOfFormat1(first, options)) {
         if (options.device !== undefined || options.invitations === "ask") throw needsCore("`device` or `invitations`")
-        client = new Client(await (await import("./legacy/client.js")).Client.open(store, transport, options, closed))
+        client = new Client(await (await import("./legacy/client.js")).Client.open(first, transport, options, closed))
       } else {
-        client = await Client.onCore(options, async (tell) => Host.open(await nextStore(), transport, options, tell), transport)
-        client.#kept = reopen ? undefined : store
+        client = await Client.onCore(options, async (tell) => Host.open(await nextState(), transport, options, tell), transport)
         closed.signal.addEventListener("abort", () => client.close().catch(() => {}))
       }
     } catch (error) {
       disconnect?.()
-      await store.close()
+      await given.close()
       throw error
     }
+    ownership.noteCreated()
+    client.#kept = reopen ? undefined : given
     client.#disconnect = disconnect
     return client
   }

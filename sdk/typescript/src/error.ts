@@ -27,6 +27,12 @@ export const STATE_UNWRITABLE = "STATE_UNWRITABLE"
 /** This device is shut out for good, or its account was deleted. No other token helps. */
 export const DEVICE_REVOKED = "DEVICE_REVOKED"
 
+export const stateDeleted = (state: string) =>
+  new ConcordatError("STATE_DAMAGED", `${state} was deleted or replaced while this client had it: close this client, and connect again`)
+
+export const stateTaken = (state: string) =>
+  new ConcordatError("STATE_IN_USE", `another client has taken over ${state}: close this client, and give each a state of its own`)
+
 /** For what a client on ts-mls cannot do. */
 export const needsCore = (what: string) =>
   new ConcordatError("UNSUPPORTED", `${what} needs the built-in core, and this client runs on ts-mls: begin a new state, without \`engine\``)

@@ -1,46 +1,57 @@
 // The store of a client in a browser: a database of its own in IndexedDB.
-import { ConcordatError, requireSecureContext } from "./error.js"
+import { isSameValue } from "./bytes.js"
+import { ConcordatError, stateDeleted, stateTaken } from "./error.js"
+import { idOf, openDatabase, reopenDatabase, TABLE, tryLock } from "./indexeddb-connection.js"
 import type { Store } from "./store.js"
 
-const VERSION = 1
-const TABLE = "state"
+type Changes = Parameters<Store["write"]>[0]
 
-/** A {@link Store} in IndexedDB. It opens its connection again if the browser closes it. */
+/** A {@link Store} in IndexedDB. It opens its connection again if the browser closes it. Its calls fail for good once the database was deleted. */
 export class IndexedDbStore implements Store {
+  /** @internal Tells this database from others that had or will have its name. */
+  readonly id: string
   readonly #name: string
   readonly #release: () => void
+  readonly #lost = new AbortController()
+  /** Writes that wait for the result of their condition. */
+  readonly #undecided = new Set<IDBTransaction>()
   #database: IDBDatabase
   #reading: IDBObjectStore | undefined
-  #hasData = false
   #isClosed = false
 
-  private constructor(name: string, database: IDBDatabase, release: () => void) {
-    this.#name = name
-    this.#database = database
+  private constructor(database: IDBDatabase, release = () => {}) {
+    this.id = idOf(database)
+    this.#name = database.name
+    this.#database = this.#watch(database)
     this.#release = release
+    // Without this Safari deletes the keys after a week without a visit. Not awaited: Firefox asks the user.
+    navigator.storage?.persist?.().catch(() => {})
   }
 
   /** Opens the database, or creates it. Fails if another tab uses it. */
   static async open(name: string): Promise<IndexedDbStore> {
-    return IndexedDbStore.openUnlocked(name, await claim(name))
-  }
-
-  /** @internal For a caller that only reads, or holds the lock already. */
-  static async openUnlocked(name: string, release = () => {}): Promise<IndexedDbStore> {
-    // Without this Safari deletes the keys after a week without a visit. Not awaited: Firefox asks the user.
-    navigator.storage?.persist?.().catch(() => {})
+    const release = await tryLock(name)
+    if (!release) throw new ConcordatError("STATE_IN_USE", `another tab uses the state ${name}: each client needs one of its own`)
     try {
-      return new IndexedDbStore(name, await connect(name), release)
+      return new IndexedDbStore(await openDatabase(name, true), release)
     } catch (error) {
       release()
       throw error
     }
   }
 
-  async get(key: string): Promise<Uint8Array | undefined> {
-    const value = await this.#use((database) => result<Uint8Array | undefined>(this.#reader(database).get(key)))
-    this.#hasData ||= value !== undefined
-    return value
+  /** @internal For a caller that only reads, or holds the lock already. With an `id`, it opens only that database. */
+  static async openUnlocked(name: string, id?: string): Promise<IndexedDbStore> {
+    return new IndexedDbStore(await (id === undefined ? openDatabase(name, false) : reopenDatabase(name, id)))
+  }
+
+  /** @internal */
+  get lost(): AbortSignal {
+    return this.#lost.signal
+  }
+
+  get(key: string): Promise<Uint8Array | undefined> {
+    return this.#use((database) => result<Uint8Array | undefined>(this.#reader(database).get(key)))
   }
 
   /** Reads that are asked for together share a transaction, which costs more than a read. */
@@ -63,63 +74,96 @@ export class IndexedDbStore implements Store {
     })
   }
 
-  async write(changes: ReadonlyMap<string, Uint8Array | undefined>): Promise<void> {
-    await this.#use((database) => {
+  async write(changes: Changes): Promise<void> {
+    await this.#write(changes)
+  }
+
+  writeIf(key: string, expected: Uint8Array | undefined, changes: Changes): Promise<boolean> {
+    return this.#write(changes, { key, expected })
+  }
+
+  #write(changes: Changes, condition?: { key: string; expected: Uint8Array | undefined }): Promise<boolean> {
+    return this.#use((database) => {
       this.#reading = undefined
       const transaction = database.transaction(TABLE, "readwrite", { durability: "strict" })
       const table = transaction.objectStore(TABLE)
+      const found = condition && table.get(condition.key)
       for (const [key, value] of changes) {
         if (value) table.put(value, key)
         else table.delete(key)
       }
-      // Otherwise the transaction of a tab that is frozen now would stay open, and block the other tabs.
-      transaction.commit?.()
+      let holds = true
+      // The transaction of a tab that is frozen would stay open, and block the other tabs. So it is committed as early as possible, and
+      // `close` aborts it until then.
+      const decide = () => {
+        this.#undecided.delete(transaction)
+        holds = isSameValue(found?.result, condition?.expected)
+        if (holds) transaction.commit?.()
+        else transaction.abort()
+      }
+      this.#undecided.add(transaction)
+      if (found) found.onsuccess = decide
+      else decide()
       return new Promise((resolve, reject) => {
-        transaction.oncomplete = resolve
-        transaction.onabort = () => reject(transaction.error)
+        transaction.oncomplete = () => resolve(true)
+        transaction.onabort = () => {
+          this.#undecided.delete(transaction)
+          if (holds) reject(transaction.error ?? new Error(`the state ${this.#name} was closed`))
+          else resolve(false)
+        }
       })
     })
-    this.#hasData ||= changes.get("identity") !== undefined
   }
 
   async close(): Promise<void> {
     this.#isClosed = true
+    for (const transaction of this.#undecided) {
+      try {
+        transaction.abort()
+      } catch {
+        // The browser has aborted it already.
+      }
+    }
     this.#database.close()
     this.#release()
   }
 
-  async #use<T>(work: (database: IDBDatabase) => Promise<T>): Promise<T> {
+  #watch(database: IDBDatabase): IDBDatabase {
+    // A connection that stayed open would block the deletion or the upgrade.
+    database.onversionchange = ({ newVersion }) => this.#lose((newVersion === null ? stateDeleted : stateTaken)(`the state ${this.#name}`))
+    // The user may have cleared the site's data.
+    database.onclose = () => this.#replace(database).catch(() => {})
+    return database
+  }
+
+  #lose(error: ConcordatError): void {
+    void this.close()
+    this.#lost.abort(error)
+  }
+
+  async #use<T>(work: (database: IDBDatabase) => Promise<T>, mayRepeat = true): Promise<T> {
     const used = this.#database
     try {
       return await work(used)
     } catch (error) {
-      // The errors of a connection that was closed or lost. A failed transaction has changed nothing.
+      this.lost.throwIfAborted()
+      // The errors of a connection that was closed or lost.
       const isLost = error instanceof DOMException && ["InvalidStateError", "UnknownError", "AbortError"].includes(error.name)
-      if (this.#isClosed || !isLost) throw error
+      if (this.#isClosed || !isLost || !mayRepeat) throw error
       await this.#replace(used)
-      return work(this.#database)
+      return this.#use(work, false)
     }
   }
 
-  async #replace(lost: IDBDatabase): Promise<void> {
-    lost.close()
-    const database = await connect(this.#name)
-    try {
-      // Changed blocks alone would make a damaged state of an empty one.
-      if (this.#hasData && (await result(database.transaction(TABLE).objectStore(TABLE).count("identity"))) === 0) {
-        throw new ConcordatError("STATE_DAMAGED", `the browser has deleted the state ${this.#name}: close the client, and sign in as a new device`)
-      }
-      if (!this.#isClosed && this.#database === lost) this.#database = database
-    } finally {
-      if (this.#database !== database) database.close()
-    }
+  async #replace(closed: IDBDatabase): Promise<void> {
+    closed.close()
+    const database = await reopenDatabase(this.#name, this.id).catch((error) => {
+      if (error instanceof ConcordatError && error.reason === "STATE_DAMAGED") this.#lose(error)
+      throw error
+    })
+    if (!this.#isClosed && this.#database === closed) this.#database = this.#watch(database)
+    else database.close()
   }
-}
-
-function connect(name: string): Promise<IDBDatabase> {
-  const request = indexedDB.open(name, VERSION)
-  request.onupgradeneeded = () => request.result.createObjectStore(TABLE)
-  return result(request)
 }
 
 const result = <T>(request: IDBRequest<T>): Promise<T> =>
@@ -127,18 +171,3 @@ const result = <T>(request: IDBRequest<T>): Promise<T> =>
     request.onsuccess = () => resolve(request.result)
     request.onerror = () => reject(request.error)
   })
-
-/** The Web Lock of whoever writes to a state. */
-export const lockOf = (name: string) => `concordat ${name}`
-
-/** Held until it is released or the tab is gone. */
-function claim(name: string): Promise<() => void> {
-  requireSecureContext("a state in IndexedDB")
-  return new Promise((resolve, reject) => {
-    const holding = navigator.locks.request(lockOf(name), { ifAvailable: true }, (lock) => {
-      if (!lock) throw new ConcordatError("STATE_IN_USE", `another tab uses the state ${name}: each client needs one of its own`)
-      return new Promise<void>((release) => resolve(release))
-    })
-    holding.catch(reject)
-  })
-}

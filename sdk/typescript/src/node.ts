@@ -53,5 +53,5 @@ export async function connect(options: ConnectOptions): Promise<Client> {
   if (typeof state !== "string") return Client.openOn({ disconnect }, state, transport, options, closed)
   // The working directory may change.
   const path = resolve(state)
-  return Client.openOn({ disconnect, reopen: () => FileStore.open(path) }, await FileStore.open(state), transport, options, closed)
+  return Client.openOn({ disconnect, reopen: () => FileStore.openExisting(path) }, await FileStore.open(state), transport, options, closed)
 }

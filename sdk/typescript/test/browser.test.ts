@@ -304,7 +304,93 @@ test("a database connection that the browser closes is opened again, and a delet
   await visit(tab, "gus")
   assert.deepEqual(await say(tab, "two"), ["one", "two"])
   await tab.evaluate(`closeAll(); indexedDB.deleteDatabase("gus"); undefined`)
-  await assert.rejects(say(tab, "three"), /has deleted the state/)
+  await assert.rejects(say(tab, "three"), /was deleted or replaced/)
   await visit(tab, "gus")
   assert.equal(await tab.evaluate(() => client.groups.length), 0)
+})
+
+/** The reason of the error with which an expression fails in a page. */
+const failure = (page: Page, expression: string) =>
+  page.evaluate(`(async () => ${expression})().then(() => "none", (error) => error.reason ?? error.name)`)
+
+for (const how of ["deleted", "cleared"]) {
+  test(`when the state is ${how}, its leading, following, frozen and paused tabs stop, and leave the next state alone`, async (t) => {
+    const context = await browser.newContext()
+    t.after(() => context.close())
+    const newTab = async () => {
+      const tab = await context.newPage()
+      await visit(tab, how)
+      return tab
+    }
+    const [leading, following, frozen, paused] = [await newTab(), await newTab(), await newTab(), await newTab()]
+    await leading.evaluate(() => client.create().then(() => {}))
+    await frozen.evaluate(() => document.dispatchEvent(new Event("freeze")))
+    await paused.evaluate(() => client.pause())
+    if (how === "deleted") await paused.evaluate(`new Promise((done) => { indexedDB.deleteDatabase("deleted").onsuccess = () => done() })`)
+    else await (await context.newCDPSession(paused)).send("Storage.clearDataForOrigin", { origin: new URL(paused.url()).origin, storageTypes: "all" })
+    for (const tab of [leading, following]) await tab.waitForFunction(() => client.connection === "offline")
+    assert.deepEqual(await paused.evaluate(() => indexedDB.databases()), [])
+
+    const next = await newTab()
+    await frozen.evaluate(() => document.dispatchEvent(new Event("resume")))
+    assert.equal(await failure(paused, "client.resume()"), "STATE_DAMAGED")
+    for (const tab of [leading, following, frozen]) assert.equal(await failure(tab, "client.create()"), "STATE_DAMAGED")
+    assert.equal(await next.evaluate(() => client.groups.length), 0)
+    await next.evaluate(() => client.create().then(() => {}))
+    assert.deepEqual(await say(next, "new"), ["new"])
+  })
+}
+
+test("a tab that the browser gives the lock to a second time takes the state, and the first one writes nothing more", async (t) => {
+  const context = await browser.newContext()
+  t.after(() => context.close())
+  const [first, second] = [await context.newPage(), await context.newPage()]
+  await visit(first, "hal")
+  await first.evaluate(() => client.create().then(() => {}))
+  assert.deepEqual(await say(first, "one"), ["one"])
+  await second.addInitScript(`{
+    navigator.locks.request = async (name, options, hold) => hold(await {})
+    BroadcastChannel.prototype.postMessage = () => {}
+  }`)
+  // It is refused if the first tab writes at that very moment.
+  await visit(second, "hal").catch(() => visit(second, "hal"))
+  assert.equal(await failure(first, `client.groups[0].send("late")`), "STATE_IN_USE")
+  assert.deepEqual(await say(second, "two"), ["one", "two"])
+})
+
+test("an older library keeps its database until it lets go, and cannot open it afterwards", async (t) => {
+  const context = await browser.newContext()
+  t.after(() => context.close())
+  const [older, tab] = [await context.newPage(), await context.newPage()]
+  await visit(older, "ivy")
+  await older.evaluate(async () => {
+    await (await client.create()).send("kept")
+    await client.close()
+  })
+  // The same records, in a database as older libraries make and hold it.
+  await older.evaluate(`(async () => {
+    const store = await (await import("/client.js")).IndexedDbStore.open("ivy")
+    const records = (await store.list("")).filter(([key]) => key !== "owner")
+    await store.close()
+    indexedDB.deleteDatabase("ivy")
+    globalThis.openOlder = () => new Promise((resolve, reject) => {
+      const request = indexedDB.open("ivy", 1)
+      request.onupgradeneeded = () => {
+        const table = request.result.createObjectStore("state")
+        for (const [key, value] of records) table.put(value, key)
+      }
+      request.onsuccess = () => resolve(request.result)
+      request.onerror = () => reject(request.error)
+    })
+    const database = await openOlder()
+    await new Promise((held) => navigator.locks.request("concordat ivy", () => new Promise((release) => {
+      globalThis.letGo = () => release(database.close())
+      held()
+    })))
+  })()`)
+  await assert.rejects(visit(tab, "ivy"), /another version/)
+  await older.evaluate("letGo()")
+  await visit(tab, "ivy")
+  assert.equal(await tab.evaluate(async () => (await client.groups[0]?.messages())?.[0]?.text), "kept")
+  assert.equal(await failure(older, "openOlder()"), "VersionError")
 })

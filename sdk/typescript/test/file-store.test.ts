@@ -1,11 +1,14 @@
 import assert from "node:assert/strict"
-import { spawnSync } from "node:child_process"
+import { spawn, spawnSync } from "node:child_process"
 import { createHash } from "node:crypto"
-import { appendFile, mkdtemp, open, readFile, stat, symlink, writeFile } from "node:fs/promises"
+import { once } from "node:events"
+import { appendFile, mkdir, mkdtemp, open, readdir, readFile, rename, stat, symlink, utimes, writeFile } from "node:fs/promises"
 import { tmpdir } from "node:os"
-import { join, relative } from "node:path"
+import { basename, dirname, join, relative } from "node:path"
 import { test } from "node:test"
 import { utf8 } from "../src/bytes.js"
+import { bootId } from "../src/file/claim.js"
+import { IndexedFile } from "../src/file/indexed.js"
 import { FileStore } from "../src/file-store.js"
 
 const newPath = async () => join(await mkdtemp(join(tmpdir(), "store-")), "ann.state")
@@ -95,7 +98,7 @@ test("a damaged file, and one of something else, are refused and left as they ar
     await assert.rejects(contents(path), { reason: "STATE_DAMAGED" })
     assert.deepEqual(await readFile(path), damaged)
   }
-  await writeFile(path, "concordat client 3\nfrom the future")
+  await writeFile(path, "concordat client 4\nfrom the future")
   await assert.rejects(FileStore.open(path), { reason: "STATE_UNKNOWN" })
   await writeFile(path, "con")
   assert.deepEqual(await contents(path), {})
@@ -137,13 +140,96 @@ test("a file has one client, however its path is spelt and whoever has tried in 
 })
 
 const withoutLinux = process.platform !== "linux" && "SKIPPED: needs Linux"
+const room = (bytes: string) => assert.equal(spawnSync("prlimit", ["--pid", `${process.pid}`, `--fsize=${bytes}:`]).status, 0)
+if (!withoutLinux) process.on("SIGXFSZ", () => {})
+
+const CONTAINER = "--user --map-root-user --pid --net --mount-proc --kill-child".split(" ")
+const withoutNamespaces = spawnSync("unshare", [...CONTAINER, "true"]).status !== 0 && "SKIPPED: needs user, PID and network namespaces"
+
+test("a client in another container keeps the file while it lives, and not longer", { skip: withoutNamespaces }, async (t) => {
+  // Too long for the address of a socket.
+  const folder = join(dirname(await newPath()), "f".repeat(120))
+  await mkdir(folder)
+  const path = join(folder, "s".repeat(120))
+  const holder = `import { FileStore } from "${new URL("../src/file-store.ts", import.meta.url)}"
+    await (await FileStore.open(process.argv[1])).write(new Map([["a", Buffer.from("1")]]))
+    process.stdin.once("data", () => process.exit())
+    console.log("open")`
+  const child = spawn("unshare", [...CONTAINER, process.execPath, "--import", "tsx", "--input-type=module", "-e", holder, path])
+  t.after(() => child.kill("SIGKILL"))
+  const exited = once(child, "exit")
+  assert.equal(String(await Promise.race([once(child.stdout, "data"), exited])), "open\n")
+  await assert.rejects(FileStore.open(path), { reason: "STATE_IN_USE" })
+  const { ino } = await stat(path)
+  child.stdin.write("exit without closing")
+  await exited
+  assert.deepEqual(await contents(path), { a: "1" })
+  assert.equal((await stat(path)).ino, ino, "after a certain death, the file is not copied")
+  assert.deepEqual(await readdir(folder), [basename(path)])
+})
+
+test("a client that seems dead, as on another machine, loses the file and cannot harm it", { skip: withoutLinux }, async () => {
+  const path = await newPath()
+  const first = await FileStore.open(path)
+  await first.write(changes({ a: "first" }))
+  const other = `import { FileStore } from "${new URL("../src/file-store.ts", import.meta.url)}"
+    const store = await FileStore.open(process.argv[1])
+    await store.write(new Map([["b", Buffer.from("second")]]))
+    await store.close()`
+  // The other process finds a lock that is from another kernel, and does not answer.
+  const [socket = ""] = (await readdir(dirname(path))).filter((name) => name.includes(".lock-"))
+  await rename(join(dirname(path), socket), `${path}.elsewhere`)
+  await writeFile(`${path}.lock-00000000-000000000000`, "")
+  const inFlight = await open(path, "r+")
+  assert.equal(spawnSync(process.execPath, ["--import", "tsx", "--input-type=module", "-e", other, path]).status, 0)
+  await inFlight.write(Buffer.alloc(100_000, 1), 0, 100_000, 0).finally(() => inFlight.close())
+  await assert.rejects(first.write(changes({ a: "late" })), { reason: "STATE_IN_USE" })
+  await assert.rejects(first.get("a"), { reason: "STATE_IN_USE" })
+  await first.close()
+  assert.deepEqual(await contents(path), { a: "first", b: "second" })
+})
+
+test("an older version keeps the file while it may be running, and is fenced out afterwards", { skip: withoutLinux }, async (t) => {
+  const path = await newPath()
+  await writeFile(path, await readFile(join(import.meta.dirname, "samples/format-4.state")))
+  const file = await open(path, "r+")
+  t.after(() => file.close())
+  const older = await IndexedFile.load(path, file)
+  const lock = async (pid: number, start: string) => writeFile(`${path}.lock`, `${pid} ${await bootId()} ${start}\n`)
+  const startOfParent = (await readFile(`/proc/${process.ppid}/stat`, "utf8")).split(") ").at(-1)?.split(" ")[19] ?? ""
+  await lock(process.ppid, startOfParent)
+  await assert.rejects(FileStore.open(path), { reason: "STATE_IN_USE" })
+  // Here, this id has belonged to another process all along.
+  await lock(process.ppid, `${Number(startOfParent) + 1}`)
+  await assert.rejects(FileStore.open(path), { reason: "STATE_IN_USE", message: /another container/ })
+  for (const quiet of [path, `${path}.lock`]) await utimes(quiet, 1, 1)
+  const identity = older.get("identity")
+  const store = await FileStore.open(path)
+  assert.throws(() => older.get("identity"), { reason: "STATE_DAMAGED" })
+  await older.write(changes({ identity: "late" }))
+  assert.deepEqual(await store.get("identity"), identity)
+  await store.close()
+  assert.match(await readFile(path, "latin1"), /^concordat client 3\n/)
+  assert.deepEqual(await readdir(dirname(path)), [basename(path)])
+})
+
+test("a file that a crash has left on a full disk can be read", { skip: withoutLinux }, async () => {
+  const path = await newPath()
+  const first = await FileStore.open(path)
+  await first.write(changes({ a: "before" }))
+  await writeFile(`${path}.copy`, await readFile(path)).finally(() => first.close())
+  room("0")
+  const store = await FileStore.open(`${path}.copy`).finally(() => room("unlimited"))
+  assert.deepEqual(await store.get("a"), utf8("before"))
+  await store.write(changes({ b: "after" }))
+  await store.close()
+  assert.deepEqual(await contents(`${path}.copy`), { a: "before", b: "after" })
+})
 
 test("a write for which the disk has too little room fails, and spoils nothing", { skip: withoutLinux }, async () => {
   const path = await newPath()
   const store = await FileStore.open(path)
   await store.write(changes({ a: "before" }))
-  const room = (bytes: string) => assert.equal(spawnSync("prlimit", ["--pid", `${process.pid}`, `--fsize=${bytes}:`]).status, 0)
-  process.on("SIGXFSZ", () => {})
   room(`${(await stat(path)).size + 500}`)
   await assert.rejects(store.write(changes({ b: "x".repeat(1000) })).finally(() => room("unlimited")))
   await store.write(changes({ c: "after" }))

@@ -1,16 +1,17 @@
 // Runs the core on a store and a transport. What a step has written is stored before anything that it has said is passed on.
+// A step that has written nothing waits for a check that this client still owns the state.
 import type { Transport } from "@connectrpc/connect"
 import { concat, toBytes } from "../bytes.js"
 import { ConcordatError, STATE_UNWRITABLE, toConcordatError } from "../error.js"
 import { Backoff } from "../gateway.js"
 import type { ClientOptions } from "../options.js"
+import type { OwnedState } from "../ownership.js"
 import { clientIdOf } from "../people.js"
-import type { Store } from "../store.js"
 import { Calls } from "./calls.js"
 import { instantiate } from "./instance.js"
 import { OPENING, pageKey } from "./layout.js"
 import { decodeOpening } from "./opening.js"
-import { type Core, closedError, problem, type Tell, toError } from "./protocol.js"
+import { type Core, closedError, OFFLINE, onlyReads, problem, type Tell, toError } from "./protocol.js"
 import type { Instance, Report } from "./runner.js"
 import { checked, openStored } from "./stored.js"
 import type { Input, Output, Request } from "./types.js"
@@ -22,15 +23,26 @@ const READ_ATTEMPTS = 3
 /** The core takes whole numbers only. */
 const whole = (number: number, least: number, most = Number.MAX_SAFE_INTEGER) => Math.min(Math.max(Math.ceil(number), least), most)
 
+const isAnswer = (output: Output) => output.type === "reply" || output.type === "failed"
+
+interface Asked {
+  /** It is answered also while changes cannot be stored. */
+  readonly needsNoWrite: boolean
+  resolve(value: unknown): void
+  reject(error: Error): void
+}
+
 export class Host implements Core {
-  readonly #store: Store
+  readonly #store: OwnedState
   readonly #tell: Tell
   readonly #calls: Calls
   readonly #stopped = new AbortController()
-  readonly #asked = new Map<number, { resolve(value: unknown): void; reject(error: Error): void }>()
+  readonly #asked = new Map<number, Asked>()
   #instance: Instance | undefined
   #lastNumber = 0
   #isOpen = false
+  /** The store had a database already, so opening it promises nothing new. */
+  #isExisting = false
   readonly #inputs: Input[] = []
   /** Inputs wait while the core works, so that it takes them in one step. */
   #isStepping = false
@@ -46,7 +58,7 @@ export class Host implements Core {
   #isPausing = false
   #closing: Promise<void> | undefined
 
-  private constructor(store: Store, transport: Transport, { token }: ClientOptions, tell: Tell) {
+  private constructor(store: OwnedState, transport: Transport, { token }: ClientOptions, tell: Tell) {
     this.#store = store
     this.#tell = tell
     const report = (error: ConcordatError) => tell(problem(error))
@@ -54,9 +66,10 @@ export class Host implements Core {
   }
 
   /** Takes the store over, and closes it also if this fails. `abandoned` stops the core at once, as a crash would. */
-  static async open(store: Store, transport: Transport, options: ClientOptions, tell: Tell, abandoned?: AbortSignal): Promise<Host> {
+  static async open(store: OwnedState, transport: Transport, options: ClientOptions, tell: Tell, abandoned?: AbortSignal): Promise<Host> {
     const host = new Host(store, transport, options, tell)
     abandoned?.addEventListener("abort", () => host.#stop(closedError()))
+    store.lost.addEventListener("abort", () => host.#lose(store.lost.reason))
     try {
       abandoned?.throwIfAborted()
       await host.#open(options)
@@ -64,7 +77,7 @@ export class Host implements Core {
     } catch (error) {
       await host.#stop(closedError())
       await store.close()
-      throw error
+      throw store.lost.reason ?? error
     }
   }
 
@@ -72,6 +85,7 @@ export class Host implements Core {
     const id = toBytes(clientIdOf(options))
     const { size, changes } = await openStored(this.#store, id)
     this.#unstored = new Map(changes)
+    this.#isExisting = size > 0
     const settings = {
       id,
       patienceMs: whole(options.patienceMs ?? 30_000, 0),
@@ -85,7 +99,7 @@ export class Host implements Core {
     const numbers = decodeOpening(size, await this.#store.get(OPENING))
     const prefetched = { numbers, pages: await this.#read(numbers) }
     this.#instance = await instantiate({ size, prefetched, read, report: (report) => this.#take(report) }, this.#stopped.signal)
-    await this.#ask((number) => ({ type: "open", number, settings }))
+    await this.#ask((number) => ({ type: "open", number, settings }), this.#isExisting)
     this.#isOpen = true
   }
 
@@ -104,7 +118,8 @@ export class Host implements Core {
       } catch (cause) {
         this.#stopped.signal.throwIfAborted()
         if (++failures < READ_ATTEMPTS) continue
-        const error = this.#failStore("read", cause)
+        const error = this.#report("read", cause)
+        this.#reject(error)
         if (error.reason === "STATE_DAMAGED" || !this.#isOpen) this.#giveUp(error)
       }
     }
@@ -112,7 +127,8 @@ export class Host implements Core {
 
   async request(request: Request): Promise<unknown> {
     if (this.#closing) throw closedError()
-    const asked = this.#ask((number) => ({ type: "request", number, request }))
+    const needsNoWrite = onlyReads(request) || (request.type === "start" && this.#isExisting)
+    const asked = this.#ask((number) => ({ type: "request", number, request }), needsNoWrite)
     if (request.type === "networkChanged") this.#calls.failAll(new ConcordatError("UNAVAILABLE", "the network has changed", {}, true))
     return asked
   }
@@ -127,10 +143,10 @@ export class Host implements Core {
     return this.#closing
   }
 
-  #ask(input: (number: number) => Input): Promise<unknown> {
+  #ask(input: (number: number) => Input, needsNoWrite = false): Promise<unknown> {
     return new Promise((resolve, reject) => {
       this.#stopped.signal.throwIfAborted()
-      this.#asked.set(++this.#lastNumber, { resolve, reject })
+      this.#asked.set(++this.#lastNumber, { needsNoWrite, resolve, reject })
       this.#give(input(this.#lastNumber))
     })
   }
@@ -158,7 +174,7 @@ export class Host implements Core {
     for (const [key, value] of step.changes) this.#unstored.set(key, value)
     this.#hasNews ||= step.isNew
     for (const output of step.outputs) this.#held.push(output)
-    if (this.#isPausing && !this.#hasNews) this.#passOnWithoutStore()
+    if (this.#isPausing) this.#passOnWithoutStore()
     this.#storing ??= Promise.resolve().then(() => this.#storeAndPassOn())
   }
 
@@ -172,13 +188,14 @@ export class Host implements Core {
       this.#hasNews = false
       try {
         if (changes.size > 0) await this.#store.write(changes)
+        else await this.#store.verify()
       } catch (cause) {
         if (this.#stopped.signal.aborted) break
         this.#unstored = new Map([...changes, ...this.#unstored])
         this.#hasNews ||= hasNews
         this.#held = [...outputs, ...this.#held]
-        if (this.#hasNews) this.#held = this.#refuse(this.#held, this.#failStore("written", cause))
-        else this.#passOnWithoutStore()
+        if (this.#hasNews) this.#refuse(this.#report("written", cause))
+        this.#passOnWithoutStore()
         this.#isPausing = true
         await backoff.pause(0, this.#stopped.signal)
         this.#isPausing = false
@@ -192,27 +209,29 @@ export class Host implements Core {
     this.#storing = undefined
   }
 
-  /** Nothing depends on a checkpoint, so a full disk does not keep the user from reading. */
+  /** A full disk does not keep the user from reading. Nothing else depends on a checkpoint either. */
   #passOnWithoutStore(): void {
-    for (const output of this.#held.splice(0)) this.#passOn(output)
+    for (const output of this.#held.splice(0)) {
+      if (!this.#hasNews || (isAnswer(output) && this.#asked.get(output.number)?.needsNoWrite)) this.#passOn(output)
+      else this.#held.push(output)
+    }
   }
 
-  /** Nobody is kept waiting for a store that fails. */
-  #failStore(how: "read" | "written", cause: unknown): ConcordatError {
+  #report(how: "read" | "written", cause: unknown): ConcordatError {
     const found = toConcordatError(cause)
     const message = `the state cannot be ${how}: ${found.message}; check the disk and its free space`
     const error = found.reason === "STATE_DAMAGED" ? found : new ConcordatError(STATE_UNWRITABLE, message, {}, true, 0, { cause })
     this.#tell(problem(error))
-    this.#rejectAll(error)
     return error
   }
 
-  /** Returns what is still to be told once the store works again. */
-  #refuse(outputs: Output[], error: ConcordatError): Output[] {
-    return outputs.filter((output) => {
+  /** Nobody is kept waiting for a store that fails. Events stay, and are told once it works again. */
+  #refuse(error: ConcordatError): void {
+    this.#reject(error, ({ needsNoWrite }) => !needsNoWrite)
+    this.#held = this.#held.filter((output) => {
       if (output.type === "call") this.#calls.fail(output.call, error)
       else if (output.type === "cancel") this.#calls.cancel(output.call)
-      else return output.type !== "reply" && output.type !== "failed"
+      else return !isAnswer(output) || this.#asked.has(output.number)
       return false
     })
   }
@@ -221,7 +240,7 @@ export class Host implements Core {
     if (output.type === "call") void this.#calls.make(output)
     else if (output.type === "cancel") this.#calls.cancel(output.call)
     else if (output.type === "consumed") this.#calls.consumed(output.call, output.messages)
-    else if (output.type === "reply" || output.type === "failed") {
+    else if (isAnswer(output)) {
       const asked = this.#asked.get(output.number)
       this.#asked.delete(output.number)
       if (output.type === "reply") asked?.resolve(output.value)
@@ -229,21 +248,28 @@ export class Host implements Core {
     } else this.#tell(output)
   }
 
-  #rejectAll(error: ConcordatError): void {
-    for (const { reject } of this.#asked.values()) reject(error)
-    this.#asked.clear()
+  #reject(error: ConcordatError, applies = (_: Asked) => true): void {
+    for (const [number, asked] of this.#asked) if (applies(asked) && this.#asked.delete(number)) asked.reject(error)
+  }
+
+  #lose(error: ConcordatError): void {
+    if (this.#stopped.signal.aborted) return
+    this.#giveUp(error)
+    this.#tell(problem(error))
+    // A new client may want the lock before the app has closed this one.
+    this.#store.close().catch(() => {})
   }
 
   #giveUp(error: ConcordatError): void {
     void this.#stop(error)
-    this.#tell({ type: "event", group: undefined, event: { type: "connection", state: "offline" } })
+    this.#tell(OFFLINE)
   }
 
   async #stop(error: ConcordatError): Promise<void> {
     this.#stopped.abort(error)
     this.#instance = undefined
     this.#calls.cancelAll()
-    this.#rejectAll(error)
+    this.#reject(error)
     await this.#storing
   }
 }

@@ -28,4 +28,14 @@ export const toError = ({ reason, message, facts, isTemporary, retryAfterMs }: E
 
 export const problem = (error: ErrorInfo): News => ({ type: "problem", error: toInfo(error) })
 
+export const OFFLINE: News = { type: "event", group: undefined, event: { type: "connection", state: "offline" } }
+
+const READING_REQUESTS = "groups connection conversations search exportHistory waitingChanges".split(" ")
+const ATTACHMENT_REQUESTS = "encryptAttachment decryptAttachment queuedFile deviceHeader storeAddress".split(" ")
+const READING_ACTIONS = "messages page waiting keys timeline diff item mutedUntil".split(" ")
+
+/** Whether a reply promises no change of the state, so that it may be given while the store is full. */
+export const onlyReads = (request: Request): boolean =>
+  request.type === "inGroup" ? READING_ACTIONS.includes(request.action.type) : [...READING_REQUESTS, ...ATTACHMENT_REQUESTS].includes(request.type)
+
 export const closedError = () => new ConcordatError("CANCELED", "this client was closed; its outbox is sent after the next connect()", {}, true)

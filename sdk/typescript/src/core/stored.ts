@@ -3,14 +3,14 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf"
 import { IdentitySchema } from "../../gen/concordat/client/v1/state_pb.js"
 import { concat, isEqual, nameOf } from "../bytes.js"
 import { ConcordatError, STATE_UNWRITABLE } from "../error.js"
+import { FORMATS } from "../formats.js"
 import type { Store } from "../store.js"
 import { type Change, decodeHead, decodePatches, encodeHead, HEAD, type Head, hexOf, logKey, PAGE_BYTES, pageKey } from "./layout.js"
 import { DIRTY_PAGES } from "./pages.js"
 
-/** Format 1 is that of the client on ts-mls, and 3 marks an encrypted state. */
-const FORMAT = 4
+const FORMAT = FORMATS.pages
 /** It has the database in "block/" and a number, 256 bytes each. */
-const FORMAT_OF_BLOCKS = 2
+const FORMAT_OF_BLOCKS = FORMATS.blocks
 const BLOCK_BYTES = 256
 /** The blocks whose keys differ only in their last three digits. */
 const BATCH_BLOCKS = 0x1000
@@ -30,12 +30,14 @@ export async function openStored(store: Store, clientId: Uint8Array): Promise<{ 
   }
   const { format, clientId: owner } = fromBinary(IdentitySchema, stored)
   const refuse = (why: string) => new ConcordatError("STATE_UNKNOWN", `this state ${why}`)
-  if (format !== FORMAT && format !== FORMAT_OF_BLOCKS) throw refuse(`has format ${format}, and this version reads up to ${FORMAT}: use a newer one`)
+  const hasPages = format === FORMAT || format === FORMATS.pagesWithoutOwner
+  if (!hasPages && format !== FORMAT_OF_BLOCKS) throw refuse(`has format ${format}, and this version reads up to ${FORMAT}: use a newer one`)
   if (!isEqual(owner, clientId)) throw refuse(`is that of ${nameOf(owner)}, not of ${nameOf(clientId)}: choose another state`)
-  let head = format === FORMAT ? decodeHead(await store.get(HEAD)) : { size: 0, pages: 0, records: 0 }
+  let head = hasPages ? decodeHead(await store.get(HEAD)) : { size: 0, pages: 0, records: 0 }
   while (head && (await store.get(blockKey(head.size / BLOCK_BYTES)))) head = await migrateBatch(store, head, identity)
   if (!head?.size) throw incomplete()
-  return { size: head.size, changes: head.records > 0 ? await replay(store, head) : [] }
+  const changes = head.records > 0 ? await replay(store, head) : []
+  return { size: head.size, changes: format === FORMATS.pagesWithoutOwner ? [identity, ...changes] : changes }
 }
 
 const blockKey = (number: number) => `block/${hexOf(number)}`

@@ -1,10 +1,10 @@
 // Several tabs on one state. The one that holds the state's Web Lock runs the core, and the others ask it over a BroadcastChannel. When it is
 // closed or frozen, the browser gives the lock to the next.
 import { ConcordatError, toConcordatError } from "../error.js"
-import { lockOf } from "../indexeddb-store.js"
+import { lockOf } from "../indexeddb-connection.js"
 import type { ClientOptions } from "../options.js"
 import { clientIdOf } from "../people.js"
-import { type Core, closedError, type News, problem, type Tell, toError, toInfo } from "./protocol.js"
+import { type Core, closedError, type News, OFFLINE, problem, type Tell, toError, toInfo } from "./protocol.js"
 import type { ErrorInfo, Request } from "./types.js"
 
 type Letter =
@@ -28,7 +28,7 @@ interface Asked {
 const LEADER_WAIT_MS = 30_000
 
 /** Part of the channel's name, so that tabs with incompatible versions of this package do not hear each other. */
-const PROTOCOL = 3
+const PROTOCOL = 4
 const REPEATABLE_ACTIONS =
   "messages page waiting keys sync update accept sendTransient flush timeline diff item markRead mute unmute mutedUntil".split(" ")
 
@@ -37,11 +37,19 @@ const isRepeatable = (request: Request) =>
     ? REPEATABLE_ACTIONS.includes(request.action.type)
     : !request.type.startsWith("create") && request.type !== "deleteAccount" && request.type !== "takeNotifications"
 
-/** Opens the core. When `abandoned` fires, the core has to stop writing before the handler returns. */
-type Open = (tell: Tell, abandoned: AbortSignal) => Promise<Core>
+/** The state that tabs share. */
+export interface Shared {
+  readonly name: string
+  /** Part of the channel's name, so that the tabs of a deleted state do not hear those of its successor. */
+  readonly id: string
+  /** Fails if the state was deleted. */
+  verify(): Promise<void>
+  /** Opens the core. When `abandoned` fires, the core has to stop writing before the handler returns. */
+  lead(tell: Tell, abandoned: AbortSignal, onLost: (error: ConcordatError) => void): Promise<Core>
+}
 
-export async function share(state: string, options: ClientOptions, tell: Tell, open: Open): Promise<Core> {
-  return new Tab(state, options, tell, open)
+export async function share(state: Shared, options: ClientOptions, tell: Tell): Promise<Core> {
+  return new Tab(state, options, tell)
 }
 
 class Tab implements Core {
@@ -59,12 +67,11 @@ class Tab implements Core {
   #leader: string | undefined
 
   constructor(
-    private readonly state: string,
+    private readonly state: Shared,
     private readonly options: ClientOptions,
     private readonly tell: Tell,
-    private readonly open: Open,
   ) {
-    this.#channel = new BroadcastChannel(`${lockOf(state)} ${PROTOCOL}`)
+    this.#channel = new BroadcastChannel(`${lockOf(state.name)} ${PROTOCOL} ${state.id}`)
     this.#channel.onmessage = ({ data }) => this.#read(data)
     this.#closed.signal.addEventListener("abort", () => this.#core || this.#suspend())
     if (typeof document !== "undefined") {
@@ -83,8 +90,17 @@ class Tab implements Core {
     this.#channel.postMessage({ type: "whoLeads" })
     const { signal } = this.#term
     const aborted = (signal: AbortSignal) => new Promise((resolve) => signal.addEventListener("abort", resolve))
+    // Only this tab stops. Each of the others then gets the lock, and finds out by itself whether it can continue.
+    const giveUp = (cause: unknown) => {
+      if (signal.aborted || this.#closed.signal.aborted) return
+      this.#fail(toConcordatError(cause))
+      this.tell(problem(toConcordatError(cause)))
+      this.tell(OFFLINE)
+    }
+    // After a pause or a freeze, the lock may be that of a new state, whose leader never answers this tab.
+    this.state.verify().catch((cause) => toConcordatError(cause).reason === "STATE_DAMAGED" && giveUp(cause))
     const lead = async () => {
-      const core = await this.open((news) => signal.aborted || this.#post({ type: "news", news }), signal)
+      const core = await this.state.lead((news) => signal.aborted || this.#post({ type: "news", news }), signal, giveUp)
       if (signal.aborted) return
       this.#core = core
       this.#announce()
@@ -96,11 +112,7 @@ class Tab implements Core {
       this.#released = requested
       await Promise.race([lead(), aborted(signal)])
     }
-    const requested: Promise<void> = navigator.locks.request(lockOf(this.state), { signal }, hold).catch((cause) => {
-      if (signal.aborted || this.#closed.signal.aborted) return
-      this.tell(problem(toConcordatError(cause)))
-      this.#fail(toConcordatError(cause))
-    })
+    const requested: Promise<void> = navigator.locks.request(lockOf(this.state.name), { signal }, hold).catch(giveUp)
   }
 
   #suspend(): void {
@@ -116,7 +128,7 @@ class Tab implements Core {
       const id = crypto.randomUUID()
       const unheard = new ConcordatError(
         "STATE_IN_USE",
-        `another tab holds the state ${this.state} and does not answer, or runs another version: close or reload that tab`,
+        `another tab holds the state ${this.state.name} and does not answer, or runs another version: close or reload that tab`,
       )
       const timer = setTimeout(() => this.#settle(id)?.reject(unheard), LEADER_WAIT_MS)
       this.#asked.set(id, { request, isTaken: false, timer, resolve, reject })
@@ -179,7 +191,7 @@ class Tab implements Core {
     }
     if (this.options.stateKey !== undefined && !isSealed) {
       this.#fail(
-        new ConcordatError("STATE_IN_USE", `another tab uses the state ${this.state} without a key, so it cannot be encrypted: close that tab`),
+        new ConcordatError("STATE_IN_USE", `another tab uses the state ${this.state.name} without a key, so it cannot be encrypted: close that tab`),
       )
       return
     }

@@ -1,4 +1,4 @@
-// Format 2 of a state file: values that are read one by one, and an index of them.
+// Format 3 of a state file: values that are read one by one, and an index of them. Format 2 is the same, from versions with another lock.
 //
 // The header is a line that names the format, and then the offset and the length of the index, 6 bytes each. The index has one line for each
 // write: a checksum in hex and a record in JSON. Zeros follow the last line. A value lies behind a checksum that covers its write's number.
@@ -11,7 +11,11 @@ import type { FileHandle } from "node:fs/promises"
 import { ConcordatError } from "../error.js"
 import { type Extent, padded, Space, UNIT_BYTES } from "./space.js"
 
-export const HEADER = Buffer.from("concordat client 2\n")
+export const FORMAT = 3
+const headerOf = (format: number) => Buffer.from(`concordat client ${format}\n`)
+const HEADER = headerOf(FORMAT)
+/** So much is compared on each side of the end of the index. */
+const END_BYTES = 64
 const CHECKSUM_BYTES = 8
 const INDEX_SLACK_BYTES = 32 << 10
 const ZEROS = Buffer.alloc(64 << 10)
@@ -43,6 +47,13 @@ function decode(text: string): Line | undefined {
   return text.startsWith(checksum(json).toString("hex")) ? JSON.parse(json) : undefined
 }
 
+/** `undefined` for a file that has no index. */
+export function formatOf({ fd }: FileHandle): number | undefined {
+  const found = Buffer.alloc(HEADER.length)
+  readSync(fd, found, 0, found.length, 0)
+  return [2, FORMAT].find((format) => found.equals(headerOf(format)))
+}
+
 export class IndexedFile {
   readonly #values = new Map<string, Stored>()
   readonly #space = new Space()
@@ -53,6 +64,8 @@ export class IndexedFile {
   #isClosed = true
   /** After a crash or a failed write, free space may have data. */
   #needsScrub = false
+  /** The header and the end of the index, which every write changes. `undefined` during a write. */
+  #fingerprint: Buffer | undefined
 
   /** For an empty file. */
   constructor(
@@ -65,16 +78,50 @@ export class IndexedFile {
   static async load(path: string, file: FileHandle): Promise<IndexedFile> {
     const loaded = new IndexedFile(path, file)
     loaded.#load((await file.stat()).size)
-    // A killed process may have written its last line without syncing it. The scrub syncs it before it erases what the line has replaced.
-    if (loaded.#needsScrub) await loaded.#scrub()
     return loaded
   }
 
+  /** Whether the last writer has closed the file. */
+  get isClosed(): boolean {
+    return this.#isClosed
+  }
+
+  /** Whether another process has written to the file since it was loaded. */
+  get isChangedByOthers(): boolean {
+    return this.#fingerprint?.equals(this.#readFingerprint()) === false
+  }
+
+  #readFingerprint(): Buffer {
+    const [from, to] = this.#endOfIndex()
+    return Buffer.concat([this.#read({ at: 0, length: UNIT_BYTES }), this.#read({ at: this.#index.at + from, length: to - from })])
+  }
+
+  #endOfIndex(): [from: number, to: number] {
+    return [Math.max(0, this.#indexBytes - END_BYTES), Math.min(this.#index.length, this.#indexBytes + END_BYTES)]
+  }
+
+  async #change(work: () => Promise<void>): Promise<void> {
+    this.#fingerprint = undefined
+    try {
+      // A killed process may have written its last line without syncing it. The scrub syncs it before it erases what the line has replaced.
+      if (this.#needsScrub) await this.#scrub()
+      await work()
+    } finally {
+      this.#fingerprint = this.#readFingerprint()
+    }
+  }
+
+  /** Erases what a crash has left in free space. */
+  recover(): Promise<void> {
+    return this.#change(async () => {})
+  }
+
   #load(size: number): void {
-    const header = this.#read({ at: HEADER.length, length: 12 })
-    this.#index = { at: header.readUIntBE(0, 6), length: header.readUIntBE(6, 6) }
+    const header = this.#read({ at: 0, length: UNIT_BYTES })
+    this.#index = { at: header.readUIntBE(HEADER.length, 6), length: header.readUIntBE(HEADER.length + 6, 6) }
     if (this.#index.at + this.#index.length > size) throw damaged(this.path, size)
-    const texts = this.#read(this.#index).toString().split("\n").slice(0, -1)
+    const index = this.#read(this.#index)
+    const texts = index.toString().split("\n").slice(0, -1)
     const lines = texts.map(decode)
     if (!lines.at(-1)?.entries.every((entry) => entry.length === 1 || this.#readValue(entry))) lines.pop()
     if (lines.length === 0) throw damaged(this.path, this.#index.at)
@@ -90,6 +137,7 @@ export class IndexedFile {
       this.#space.use(extent)
     }
     this.#needsScrub = !this.#isClosed || lines.length < texts.length
+    this.#fingerprint = Buffer.concat([header, index.subarray(...this.#endOfIndex())])
   }
 
   /** Whether a fifth of the file is free space. */
@@ -108,9 +156,13 @@ export class IndexedFile {
     return value
   }
 
-  async write(changes: Changes): Promise<void> {
-    if (this.#needsScrub) await this.#scrub()
+  write(changes: Changes): Promise<void> {
+    return this.#change(() => this.#store(changes))
+  }
+
+  async #store(changes: Changes): Promise<void> {
     this.#needsScrub = true
+    if (this.#isClosed && formatOf(this.file) === 2) await this.#pointTo(this.#index)
     if (this.#isClosed) await this.#append({ entries: [] })
     const [write, entries] = [++this.#lastWrite, [] as Line["entries"]]
     const replaced = [...changes.keys()].map((key) => this.#values.get(key)).flatMap((stored) => (stored ? [extentOf(stored)] : []))
@@ -138,12 +190,13 @@ export class IndexedFile {
   }
 
   /** Spares the next `load` the search for old values. */
-  async markClosed(): Promise<void> {
-    if (this.#needsScrub) await this.#scrub()
-    if (this.#isClosed) return
-    ftruncateSync(this.file.fd, this.#space.end)
-    await this.file.datasync()
-    await this.#append({ entries: [], isClosed: true })
+  markClosed(): Promise<void> {
+    return this.#change(async () => {
+      if (this.#isClosed) return
+      ftruncateSync(this.file.fd, this.#space.end)
+      await this.file.datasync()
+      await this.#append({ entries: [], isClosed: true })
+    })
   }
 
   async #append(line: Line): Promise<void> {

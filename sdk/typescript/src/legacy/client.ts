@@ -9,9 +9,10 @@ import { fromHex, hex, isEqual, nameOf, toBytes } from "../bytes.js"
 import type { MlsEngine } from "../engine.js"
 import { ConcordatError, STATE_UNWRITABLE, toConcordatError } from "../error.js"
 import type { Told } from "../events.js"
+import { FORMATS, isOfTsMls } from "../formats.js"
 import { Backoff, sleep } from "../gateway.js"
 import type { ClientOptions } from "../options.js"
-import type { Store } from "../store.js"
+import type { OwnedState } from "../ownership.js"
 import { tsMls } from "../ts-mls.js"
 import { pastEpochsOf } from "./apply.js"
 import { PAST_EPOCHS } from "./chain.js"
@@ -20,13 +21,13 @@ import { Gateway } from "./gateway.js"
 import { Group } from "./group.js"
 import { checkWelcome } from "./welcome.js"
 
-const FORMAT = 1
+const FORMAT = FORMATS.tsMls
 /** Reasons that whoever has sent a Welcome can keep up for ever. Other Welcomes do not wait for them to pass. */
 const IN_SENDERS_HANDS = ["GROUP_INFO_BEHIND", "CONTENTION", "EPOCH_AHEAD"]
 const DAY_MS = 24 * 3600_000
 
 export class Client {
-  /** @internal */ readonly store: Store
+  /** @internal */ readonly store: OwnedState
   /** @internal */ readonly engine: MlsEngine
   /** @internal */ readonly gateway: Gateway
   /** @internal */ readonly directory: Directory
@@ -41,7 +42,14 @@ export class Client {
   /** The number of requests to publish KeyPackages that no finished upload covers yet. */
   #publications = 0
 
-  private constructor(store: Store, identity: Identity, engine: MlsEngine, transport: Transport, options: ClientOptions, closed: AbortController) {
+  private constructor(
+    store: OwnedState,
+    identity: Identity,
+    engine: MlsEngine,
+    transport: Transport,
+    options: ClientOptions,
+    closed: AbortController,
+  ) {
     this.store = store
     this.engine = engine
     this.#identity = identity
@@ -49,23 +57,31 @@ export class Client {
     this.#closed = closed
     this.#lifetimeMs = options.keyLifetimeMs ?? 84 * DAY_MS
     const renewsToken = typeof options.token === "function"
-    this.gateway = new Gateway(transport, options.patienceMs ?? 30_000, renewsToken, this.#closed.signal)
+    this.gateway = new Gateway(transport, options.patienceMs ?? 30_000, renewsToken, this.#closed.signal, store)
+    store.lost.addEventListener("abort", () => {
+      this.#report(store.lost.reason)
+      closed.abort()
+    })
     this.directory = new Directory(this, options.keyPackages ?? 20, this.#lifetimeMs)
   }
 
   /** Takes up the client in `store`, or makes a new one there, and begins to work. A new one is ready to be invited when this returns. */
-  static async open(store: Store, transport: Transport, options: ClientOptions, closed: AbortController): Promise<Client> {
+  static async open(store: OwnedState, transport: Transport, options: ClientOptions, closed: AbortController): Promise<Client> {
     const engine = options.engine ?? tsMls()
     const clientId = toBytes(options.id)
     const stored = await store.get("identity")
     const identity = stored ? fromBinary(IdentitySchema, stored) : create(IdentitySchema, { format: FORMAT, clientId, engine: engine.name })
     const refuse = (why: string) => new ConcordatError("STATE_UNKNOWN", `this state ${why}`)
-    if (identity.format !== FORMAT) throw refuse(`has format ${identity.format}, and this version reads ${FORMAT}: use a newer one`)
+    if (!isOfTsMls(identity.format)) throw refuse(`has format ${identity.format}, and this version reads ${FORMAT}: use a newer one`)
     if (identity.engine !== engine.name) throw refuse(`was written by the engine "${identity.engine}", not "${engine.name}"`)
     if (!isEqual(identity.clientId, clientId)) throw refuse(`is that of ${nameOf(identity.clientId)}, not of ${options.id}`)
     if (!stored) {
       identity.keys = await engine.newIdentity(clientId)
       await store.write(new Map([["identity", toBinary(IdentitySchema, identity)]]))
+    } else if (identity.format !== FORMAT) {
+      identity.format = FORMAT
+      // A full store has to stay readable. The next start tries again.
+      await store.write(new Map([["identity", toBinary(IdentitySchema, identity)]])).catch(() => {})
     }
     const client = new Client(store, identity, engine, transport, options, closed)
     for (const [key, value] of await store.list("group/")) {
@@ -150,6 +166,7 @@ export class Client {
   /** @internal A write that fails, as on a full disk, has changed nothing and is worth repeating. */
   async write(changes: ReadonlyMap<string, Uint8Array | undefined>): Promise<void> {
     await this.store.write(changes).catch((cause) => {
+      this.store.lost.throwIfAborted()
       const message = `the state cannot be written: ${toConcordatError(cause).message}; check the disk and its free space`
       throw new ConcordatError(STATE_UNWRITABLE, message, {}, true, 0, { cause })
     })

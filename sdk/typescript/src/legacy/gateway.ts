@@ -4,6 +4,7 @@ import { Gateway as GatewayService } from "../../gen/concordat/gateway/v1/gatewa
 import { concat, randomBytes } from "../bytes.js"
 import { ConcordatError, toConcordatError } from "../error.js"
 import { Backoff, SILENCE_MS, sleep } from "../gateway.js"
+import type { OwnedState } from "../ownership.js"
 
 export type Api = Client<typeof GatewayService>
 
@@ -18,12 +19,14 @@ export class Gateway {
   /** Whether another token may be had after one was refused. */
   readonly #renewsToken: boolean
   readonly #closed: AbortSignal
+  readonly #state: OwnedState
 
-  constructor(transport: Transport, patienceMs: number, renewsToken: boolean, closed: AbortSignal) {
+  constructor(transport: Transport, patienceMs: number, renewsToken: boolean, closed: AbortSignal, state: OwnedState) {
     this.#api = createClient(GatewayService, transport)
     this.patienceMs = patienceMs
     this.#renewsToken = renewsToken
     this.#closed = closed
+    this.#state = state
   }
 
   /** Whether a call that ended so is worth making again. */
@@ -41,9 +44,11 @@ export class Gateway {
     const backoff = new Backoff()
     const deadline = Date.now() + this.patienceMs
     for (;;) {
+      await this.#state.verify().catch(() => this.#state.lost.throwIfAborted())
       try {
         return await make(this.#api, { signal: this.#closed, timeoutMs: CALL_TIMEOUT_MS })
       } catch (cause) {
+        this.#state.lost.throwIfAborted()
         const error = toConcordatError(cause)
         if (this.#closed.aborted || !this.isWorthRepeating(error) || givesUpOn.includes(error.reason) || Date.now() > deadline) throw error
         await backoff.pause(error.retryAfterMs, this.#closed)
