@@ -71,6 +71,41 @@ pub fn with_tree(message: &[u8], tree: &[u8]) -> Option<Vec<u8>> {
     Some(changed)
 }
 
+/// Encodes an MLSMessage with a GroupInfo. `sign` gets the SignContent (RFC 9420 section 5.1.2) and returns
+/// its signature. Returns `None` if that fails, or if a part is too long.
+pub fn encode(
+    (context, confirmation_tag): (&[u8], &[u8]),
+    extensions: &[(u16, &[u8])],
+    signer: u32,
+    sign: impl FnOnce(&[u8]) -> Option<Vec<u8>>,
+) -> Option<Vec<u8>> {
+    let mut list = Vec::new();
+    for (kind, data) in extensions {
+        list.extend(kind.to_be_bytes());
+        put_vector(&mut list, data)?;
+    }
+    let mut message = [&HEADER[..], context].concat();
+    put_vector(&mut message, &list)?;
+    put_vector(&mut message, confirmation_tag)?;
+    message.extend(signer.to_be_bytes());
+    let mut content = Vec::new();
+    put_vector(&mut content, b"MLS 1.0 GroupInfoTBS")?;
+    put_vector(&mut content, &message[HEADER.len()..])?;
+    put_vector(&mut message, &sign(&content)?)?;
+    Some(message)
+}
+
+/// Encodes a public [`state`] and its ratchet tree as a GroupInfo with an empty signature.
+pub fn unsigned(state: (&[u8], &[u8]), tree: &[u8]) -> Option<Vec<u8>> {
+    encode(state, &[(u16::from_be_bytes(RATCHET_TREE), tree)], 0, |_| Some(Vec::new()))
+}
+
+fn put_vector(out: &mut Vec<u8>, content: &[u8]) -> Option<()> {
+    write_length(out, content.len()).ok()?;
+    out.extend_from_slice(content);
+    Some(())
+}
+
 /// Returns the roles in the GroupContext, or `None` if it has none or `message` is not an MLSMessage with a
 /// GroupInfo.
 pub fn roles(message: &[u8]) -> Option<Roles> {

@@ -84,6 +84,11 @@ impl Epoch {
         GroupContext::read(&mut Reader(&self.context)).expect("the context was encoded by this crate")
     }
 
+    /// The confirmation tag of the commit that began the epoch.
+    pub fn confirmation_tag(&self) -> &[u8] {
+        &self.confirmation_tag
+    }
+
     /// The ratchet tree.
     pub fn tree(&self) -> &Tree {
         &self.tree

@@ -18,6 +18,7 @@ mod report;
 mod signals;
 mod submission;
 mod subscription;
+mod substitute;
 
 use std::sync::Arc;
 

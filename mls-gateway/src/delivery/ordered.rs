@@ -28,7 +28,7 @@ use crate::{
     error::GatewayError,
     fanout::verify_page,
     limits::{JOIN_REQUEST_BYTES_MAX, STATE_READ_ATTEMPTS},
-    mls::{MessageIn, MessageKind, ParseError, Problem},
+    mls::{GroupInfoIn, MessageIn, MessageKind, ParseError, Problem, without_state},
     validation::{Handshake, Seen, Ticket, Validated},
 };
 
@@ -245,12 +245,23 @@ impl Ordered {
                 .as_ref()
                 .map_or(submission.command.after_void, |roster| roster.version.void_seq),
         };
-        let Validated { evidence, ticket, tree } = delivery.validator.check(handshake).await?;
+        let is_opaque_resync = permission == Permission::Full
+            && submission.message.sender == Sender::NewMemberCommit
+            && roster.as_ref().is_some_and(|roster| roster.handshakes == Handshakes::Opaque);
+        let Validated { evidence, ticket, tree } = match delivery.validator.check(handshake).await {
+            // The state is only the last committer's claim, and must not keep a member from resyncing.
+            Err(GatewayError::CommitInvalid(_)) if is_opaque_resync => Validated {
+                evidence: Some(without_state(bytes, submission.group_info.as_deref())),
+                ..Validated::default()
+            },
+            validated => validated?,
+        };
         if permission == Permission::IfVerified && ticket.is_none() {
             return Err(Denial::Stranger.into());
         }
         if let (Some(info), Some(_), None) = (&submission.group_info, &evidence, &ticket) {
             info.require_whole()?;
+            delivery.validator.admit_unverified(GroupInfoIn::clone(info)).await?;
         }
         let mut change = None;
         if let (Some(roster), Some(evidence)) = (roster, evidence) {

@@ -100,6 +100,9 @@ impl Delivery {
         group.require_person(self, reader, Freshness::ANY).await?;
         let HeadAnswer { mut head, group_info, group_info_epoch, .. } = group.group_info(self).await?;
         group.require_person(self, reader, Freshness::Version((&head).into())).await?;
+        if request.for_substitute {
+            return group.state_for_substitute(self, head, group_info).await;
+        }
         if group_info.is_empty() || group_info_epoch != head.epoch {
             return Err(GatewayError::GroupInfoBehind { head_epoch: head.epoch, got: group_info_epoch });
         }
@@ -116,7 +119,7 @@ impl Delivery {
             let same = confirmed.ok().and_then(|of| of.head).filter(|of| of.chain_hash == head.chain_hash);
             head.provenance = same.and_then(|of| of.provenance);
         }
-        Ok(GetGroupInfoResponse { group_info, head: Some(head), self_removes })
+        Ok(GetGroupInfoResponse { group_info, head: Some(head), self_removes, ..Default::default() })
     }
 
     /// For whoever may read what follows that entry: the commit that removes a client shows it no tree.

@@ -61,6 +61,11 @@ impl Group {
         self.with_states(move |states| states.group_info(&state)).await
     }
 
+    /// See [`States::verified_state`].
+    pub(crate) async fn verified_state(&self, state: StateId) -> Result<(Option<Bytes>, bool), StoreError> {
+        self.with_states(move |states| states.verified_state(&state)).await
+    }
+
     fn look_now(id: &GroupId, states: &mut States, entry: &BranchEntry) -> Result<Looked, GroupError> {
         let (bytes, expected, info, welcome) = match &entry.content {
             Content::Commit(c) => (&c.message, MessageKind::Commit, &c.group_info[..], &c.welcome[..]),

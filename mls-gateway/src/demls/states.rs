@@ -30,7 +30,8 @@ use crate::{
     },
     mls::{
         Checked, CommitInvalid, GroupInfoIn, GroupInfos, MessageIn, MessageKind, Outline, ParseError,
-        Problem, PublicState, SignatureCheck, Step, TreeView, without_state,
+        Problem, PublicState, SignatureCheck, Step, TreeView, admit_demls_commit, stored_group_info,
+        without_state,
     },
     wire,
 };
@@ -54,7 +55,7 @@ pub struct Looked {
     pub group_infos: Option<GroupInfos>,
     pub basis: Option<Basis>,
     /// Whether a client may submit or upload it. An entry that another gateway has accepted is kept regardless.
-    pub admission: Result<(), CommitInvalid>,
+    pub admission: Result<(), LookError>,
 }
 
 /// Why a handshake is refused.
@@ -124,17 +125,20 @@ impl States {
         self.members.get(at).cloned()
     }
 
-    /// Who is in a state, if its tree can be seen.
+    /// Who is in a state, if its tree can be seen. The names in a tree that is not authentic count too: its author could have published
+    /// an authentic one with the same names, and without members nobody could repair the group.
     pub(crate) fn members(&mut self, at: &StateId) -> Result<Option<Members>, StoreError> {
         if let Some(known) = self.known_members(at) {
             return Ok(Some(known));
         }
-        if self.keep_state(at)?.is_none() {
-            return Ok(None);
-        }
-        let Some(members) = self.kept.get(at).map(|state| Arc::new(state.members())) else {
-            return Ok(None);
+        self.keep_state(at)?;
+        let members = match self.kept.get(at).map(PublicState::members) {
+            None if self.handshakes(at)? == Handshakes::Opaque => {
+                self.source(at)?.and_then(|source| stored_group_info(&source.group_info).ok()?.members)
+            }
+            members => members,
         };
+        let Some(members) = members.map(Arc::new) else { return Ok(None) };
         self.members.put(*at, Arc::clone(&members));
         Ok(Some(members))
     }
@@ -169,6 +173,15 @@ impl States {
         Ok(tree.and_then(|tree| with_tree(&group_info, &tree)).map(Bytes::from))
     }
 
+    /// A state as an unsigned GroupInfo if commits are verified against it, and whether its handshakes are opaque.
+    pub(crate) fn verified_state(&mut self, at: &StateId) -> Result<(Option<Bytes>, bool), StoreError> {
+        if self.handshakes(at)? == Handshakes::Opaque {
+            return Ok((None, true));
+        }
+        self.keep_state(at)?;
+        Ok((self.kept.get(at).and_then(PublicState::unsigned_group_info), false))
+    }
+
     /// Holds a message against the state that it was made in.
     pub(crate) fn look(&mut self, handshake: &Handshake<'_>) -> Result<Looked, LookError> {
         let MessageIn { kind, sender, .. } = *handshake.message;
@@ -187,10 +200,17 @@ impl States {
         if kind == MessageKind::Application {
             return Ok(looked);
         }
-        let (evidence, checked) = self.examine(handshake)?;
-        if let Some(state) = self.kept.peek(&handshake.parent) {
-            looked.admission = state.admit(kind, handshake.bytes);
-        }
+        let (evidence, checked) = match self.examine(handshake) {
+            // The state is only the last committer's claim, and must not keep a member from resyncing.
+            Err(LookError::Invalid(_))
+                if sender == Sender::NewMemberCommit
+                    && self.handshakes(&handshake.parent)? == Handshakes::Opaque =>
+            {
+                (without_state(handshake.bytes, handshake.group_info), None)
+            }
+            examined => examined?,
+        };
+        looked.admission = self.admit(handshake, checked.is_some());
         if sets_roles(&evidence) {
             looked.handshakes = self.handshakes(&handshake.parent)?;
         }
@@ -226,6 +246,18 @@ impl States {
             }
         }
         Ok(looked)
+    }
+
+    fn admit(&self, handshake: &Handshake<'_>, is_verified: bool) -> Result<(), LookError> {
+        let Handshake { message, bytes, group_info, .. } = *handshake;
+        let parent = self.kept.peek(&handshake.parent);
+        let unverified = group_info.filter(|_| !is_verified);
+        parent.map_or(Ok(()), |state| state.admit(message.kind, bytes, unverified))?;
+        unverified.map_or(Ok(()), GroupInfoIn::admit_unverified)?;
+        match message.kind {
+            MessageKind::Commit => admit_demls_commit(parent, bytes, group_info),
+            _ => Ok(()),
+        }
     }
 
     /// Verifies a handshake as far as that can be done.

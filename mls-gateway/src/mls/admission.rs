@@ -4,7 +4,10 @@
 //! therefore never checked here: the gateway would lose track of a group whose members continue.
 
 use group_log::roles;
-use public_group::wire::{Message, Proposal, PublicMessage};
+use public_group::{
+    Epoch, Invalid,
+    wire::{LeafNode, Message, Proposal, PublicMessage, TreeNode, tree_nodes},
+};
 
 use super::{
     CommitInvalid, GroupInfoIn, MessageKind, ParseError, PublicState, group_info::WHAT, parse::invalid,
@@ -12,11 +15,18 @@ use super::{
 };
 
 impl PublicState {
-    /// Checks what can be read of a handshake that was made in this state, even if it cannot be verified.
-    pub(crate) fn admit(&self, kind: MessageKind, message: &[u8]) -> Result<(), CommitInvalid> {
+    /// Checks what can be read of a handshake that was made in this state, even if it cannot be verified. In that case the next
+    /// state is taken from its GroupInfo, which is `unverified`.
+    pub(crate) fn admit(
+        &self,
+        kind: MessageKind,
+        message: &[u8],
+        unverified: Option<&GroupInfoIn>,
+    ) -> Result<(), CommitInvalid> {
         let Ok(message) = public(message) else { return Ok(()) };
         self.group.check_submission(&message).map_err(|error| CommitInvalid::new(kind, error))?;
-        match self.grease_in(&message).filter(|_| self.has_member_that_rejects_grease()) {
+        let claimed = || unverified?.leaves().find_map(|leaf| leaf.extensions.grease());
+        match self.grease_in(&message).or_else(claimed).filter(|_| self.has_member_that_rejects_grease()) {
             Some(grease) => Err(CommitInvalid::new(
                 kind,
                 format_args!(
@@ -46,6 +56,10 @@ impl PublicState {
             && leaves().all(|leaf| leaf.extensions.grease().is_none())
     }
 
+    fn has_client_library(&self) -> bool {
+        self.current().tree().leaves().any(|(_, leaf)| leaf.capabilities.is_of_client_library())
+    }
+
     /// [`PublicState::build`] for the first state of a new group.
     pub(crate) fn admit_first(info: &GroupInfoIn) -> Result<Option<Self>, ParseError> {
         info.admit()?;
@@ -60,6 +74,58 @@ impl GroupInfoIn {
     pub(crate) fn admit(&self) -> Result<(), ParseError> {
         self.parsed().info.check_external_pub().map_err(|error| invalid(WHAT, error))
     }
+
+    /// Checks the signature and the tree hash of a GroupInfo whose commit cannot be verified. The leaves are not verified: that would cost
+    /// a signature for each member, and an honest committer may have inherited a leaf that fails.
+    pub(crate) fn admit_unverified(&self) -> Result<(), ParseError> {
+        let parsed = self.parsed();
+        let Some(tree) = parsed.whole_tree().filter(|_| self.has_client_library()) else { return Ok(()) };
+        match Epoch::load(&parsed.info, tree)
+            .and_then(|epoch| epoch.verify_group_info_signature(&parsed.info))
+        {
+            Err(error @ (Invalid::TreeHash | Invalid::UnknownSender | Invalid::GroupInfoSignature)) => {
+                Err(invalid(WHAT, error))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn has_client_library(&self) -> bool {
+        self.leaves().any(|leaf| leaf.capabilities.is_of_client_library())
+    }
+
+    fn leaves(&self) -> impl Iterator<Item = LeafNode<'_>> {
+        let nodes = self.parsed().whole_tree().and_then(|tree| tree_nodes(tree, false).ok());
+        nodes
+            .into_iter()
+            .flatten()
+            .filter_map(|node| if let Ok(TreeNode::Leaf(leaf)) = node { Some(leaf) } else { None })
+    }
+}
+
+/// Rejects a commit that shows that its author does not implement DeMLS. Groups without the client libraries may use any key schedule.
+pub(crate) fn admit_demls_commit<E: From<CommitInvalid> + From<ParseError>>(
+    parent: Option<&PublicState>,
+    message: &[u8],
+    info: Option<&GroupInfoIn>,
+) -> Result<(), E> {
+    let lacks_path =
+        public(message).is_ok_and(|commit| commit.is_standard_handshake() && commit.path().is_none());
+    let lacks_epoch = info.is_some_and(|info| !info.has_dmls_epoch());
+    let has_client_library = || {
+        parent.is_some_and(PublicState::has_client_library)
+            || info.is_some_and(GroupInfoIn::has_client_library)
+    };
+    if !(lacks_path || lacks_epoch) || !has_client_library() {
+        return Ok(());
+    }
+    if lacks_path {
+        let detail = "DeMLS requires an UpdatePath in every commit, even in one that only adds members";
+        return Err(CommitInvalid::new(MessageKind::Commit, detail).into());
+    }
+    let detail = "it has no `dmls_epoch` extension (0xf0de). The members of this group use the DeMLS key schedule, and cannot process \
+                  the commits of an unmodified MLS library: use a DeMLS library, or a group of kind `mls`";
+    Err(invalid(WHAT, detail).into())
 }
 
 /// Checks the keys of a KeyPackage in a DiMLS stream.

@@ -15,7 +15,7 @@ mod staged;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use admission::admit_dimls_item;
+pub(crate) use admission::{admit_demls_commit, admit_dimls_item};
 pub use credential::client_of;
 pub use effect::TreeView;
 pub(crate) use evidence::{only_concerns, without_state};

@@ -121,6 +121,12 @@ impl PublicState {
         self.current().tree().encode()
     }
 
+    /// The state as a GroupInfo without a signature.
+    pub(crate) fn unsigned_group_info(&self) -> Option<Bytes> {
+        let (context, tag) = (self.current().context().encode(), self.current().confirmation_tag());
+        group_log::group_info::unsigned((&context, tag), &self.tree()).map(Bytes::from)
+    }
+
     /// The indices of the leaves that are not blank.
     pub(crate) fn occupied(&self) -> impl Iterator<Item = u32> + '_ {
         self.current().tree().leaves().map(|(index, _)| index)

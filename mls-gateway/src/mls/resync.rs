@@ -21,13 +21,16 @@ impl GroupInfoIn {
         Published { has_tree, has_external_pub: has_roles && self.lets_members_in(is_demls) }
     }
 
+    pub(super) fn has_dmls_epoch(&self) -> bool {
+        let epoch = self.parsed().info.extensions.get(DMLS_EPOCH);
+        epoch.is_some_and(|epoch| DMLS_EPOCH_BYTES.contains(&epoch.len()))
+    }
+
     fn lets_members_in(&self, is_demls: bool) -> bool {
         let info = self.parsed().info;
-        let names_state =
-            info.extensions.get(DMLS_EPOCH).is_some_and(|epoch| DMLS_EPOCH_BYTES.contains(&epoch.len()));
         let key = Suite::try_from(info.context.cipher_suite).ok().zip(info.extensions.external_pub());
         info.extensions.iter().all(|(kind, _)| !MISPLACED.contains(&kind))
-            && (names_state || !is_demls)
+            && (self.has_dmls_epoch() || !is_demls)
             && key.is_some_and(|(suite, key)| suite.is_hpke_key(key))
     }
 }

@@ -240,7 +240,10 @@ impl Validator {
                 }
                 checked => checked,
             };
-            let admit = |checked| Ok(state.admit(*kind, handshake.bytes).map(|()| checked)?);
+            let admit = |checked: Option<Checked>| {
+                let unverified = handshake.group_info.filter(|_| checked.is_none());
+                Ok(state.admit(*kind, handshake.bytes, unverified).map(|()| checked)?)
+            };
             let error = match checked.and_then(admit) {
                 Ok(Some(checked)) => {
                     let effect = state.effect(&checked);
@@ -322,6 +325,24 @@ impl Validator {
 
     /// The tree of a group as it is now.
     pub(crate) async fn tree(&self, group_id: &GroupId) -> Result<Seen, GatewayError> {
+        Ok(self.newest(group_id, |position| position.seen(None)).await?.unwrap_or_default())
+    }
+
+    /// The current epoch of a group, and its public state as an unsigned GroupInfo.
+    pub(crate) async fn public_state(
+        &self,
+        group_id: &GroupId,
+    ) -> Result<Option<(u64, Bytes)>, GatewayError> {
+        let encode =
+            |position: &Position| Some((position.epoch, position.state.as_ref()?.unsigned_group_info()?));
+        Ok(self.newest(group_id, encode).await?.flatten())
+    }
+
+    async fn newest<T>(
+        &self,
+        group_id: &GroupId,
+        read: impl FnOnce(&Position) -> T,
+    ) -> Result<Option<T>, GatewayError> {
         let slot = self.cache.slot(group_id);
         let mut known = slot.lock().await;
         self.catch_up(&mut known, group_id, true).await?;
@@ -329,7 +350,12 @@ impl Validator {
             self.rebuild(&mut known, group_id, true).await?;
         }
         self.settle(group_id, &known);
-        Ok(known.position.as_ref().map(|position| position.seen(None)).unwrap_or_default())
+        Ok(known.position.as_ref().map(read))
+    }
+
+    /// See [`GroupInfoIn::admit_unverified`].
+    pub(crate) async fn admit_unverified(&self, info: GroupInfoIn) -> Result<(), GatewayError> {
+        Ok(offload(info.bytes.len(), move || info.admit_unverified()).await??)
     }
 
     /// Validates a GroupInfo by itself, if it shows a ratchet tree.

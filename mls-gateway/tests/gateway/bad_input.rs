@@ -146,7 +146,10 @@ async fn impossible_fields_are_named() {
         let group_id = || id.clone();
         let requests = [
             calls.get_head(GetHeadRequest { group_id: group_id(), linearizable: false }).await.map(drop),
-            calls.get_group_info(GetGroupInfoRequest { group_id: group_id() }).await.map(drop),
+            calls
+                .get_group_info(GetGroupInfoRequest { group_id: group_id(), for_substitute: false })
+                .await
+                .map(drop),
             calls.close_group(CloseGroupRequest { group_id: group_id(), epoch: 0 }).await.map(drop),
             calls
                 .set_policy(SetPolicyRequest {
@@ -196,7 +199,10 @@ async fn groups_that_do_not_exist_are_not_found() {
     let results = [
         calls.submit(alice.update()).await.map(drop),
         calls.get_head(GetHeadRequest { group_id: group_id.clone(), linearizable: false }).await.map(drop),
-        calls.get_group_info(GetGroupInfoRequest { group_id: group_id.clone() }).await.map(drop),
+        calls
+            .get_group_info(GetGroupInfoRequest { group_id: group_id.clone(), for_substitute: false })
+            .await
+            .map(drop),
         calls.close_group(CloseGroupRequest { group_id: group_id.clone(), epoch: 0 }).await.map(drop),
         calls
             .subscribe(SubscribeRequest {

@@ -133,7 +133,7 @@ async fn without_a_majority_nothing_is_ordered_and_what_was_is_still_read() {
     .await;
     let facts = assert_refused(&answer.unwrap_err(), Code::Unavailable, "NO_QUORUM");
     assert!(facts.retry_after.is_some());
-    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP) };
+    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP), for_substitute: false };
     assert_refused(&calls.get_group_info(request).await.unwrap_err(), Code::Unavailable, "NO_QUORUM");
     let entries = Events::open(&mut calls, GROUP, None).await.entries(2).await;
     assert!(entries.iter().map(|e| e.seq).eq(1..=2));
@@ -167,7 +167,7 @@ async fn a_client_joins_by_an_external_commit_to_the_group_info_that_a_member_ha
 
     let mut carol = Member::new("carol");
     let mut carols = client(&gateway, b"carol");
-    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP) };
+    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP), for_substitute: false };
     let info = calls.get_group_info(request).await.unwrap().into_inner();
     let head = info.head.unwrap();
     assert_eq!(head.epoch, alice.epoch());
@@ -190,7 +190,7 @@ async fn a_group_info_behind_the_head_is_not_handed_out() {
     without.group_info = Bytes::new();
     accepted(submit(&mut calls, without).await);
     alice.merge();
-    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP) };
+    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP), for_substitute: false };
     let error = calls.get_group_info(request.clone()).await.unwrap_err();
     let facts = assert_refused(&error, Code::FailedPrecondition, "GROUP_INFO_BEHIND");
     assert_eq!((&facts.metadata["head_epoch"][..], &facts.metadata["got"][..]), ("1", "0"));

@@ -50,7 +50,10 @@ async fn is_kept_out(calls: &mut Client) {
         let head = GetHeadRequest { group_id: group_id.clone(), linearizable };
         denied("GetHead", calls.get_head(head).await);
     }
-    denied("GetGroupInfo", calls.get_group_info(GetGroupInfoRequest { group_id: group_id.clone() }).await);
+    denied(
+        "GetGroupInfo",
+        calls.get_group_info(GetGroupInfoRequest { group_id: group_id.clone(), for_substitute: false }).await,
+    );
     for epoch in 0..4 {
         let close = CloseGroupRequest { group_id: group_id.clone(), epoch };
         denied("CloseGroup", calls.close_group(close).await);

@@ -110,7 +110,7 @@ impl Group {
     }
 
     async fn info(&self, by: &User) -> Result<Bytes, Status> {
-        let request = pb::GetGroupInfoRequest { group_id: GROUP };
+        let request = pb::GetGroupInfoRequest { group_id: GROUP, for_substitute: false };
         Ok(by.device.calls(&self.gateway).get_group_info(request).await?.into_inner().group_info)
     }
 

@@ -180,7 +180,7 @@ async fn a_group_ends_with_a_reinit_and_one_other_follows_it() {
     );
 
     // OpenMLS cannot join by a Welcome that builds on another group, so it comes in by a commit of its own.
-    let request = GetGroupInfoRequest { group_id: NEXT.into() };
+    let request = GetGroupInfoRequest { group_id: NEXT.into(), for_substitute: false };
     let joining = cat.join_external(&cats.get_group_info(request).await.unwrap().into_inner().group_info);
     accepted(submit(&mut cats, joining.clone()).await);
     cat.merge_if_pending();

@@ -106,8 +106,10 @@ async fn a_group_info_must_be_of_the_state_after_the_commit() {
         refused(&mut calls, wrong, Code::InvalidArgument, "MALFORMED").await;
     }
     accepted(submit(&mut calls, commit.clone()).await);
-    let info =
-        calls.get_group_info(GetGroupInfoRequest { group_id: Bytes::from_static(GROUP) }).await.unwrap();
+    let info = calls
+        .get_group_info(GetGroupInfoRequest { group_id: Bytes::from_static(GROUP), for_substitute: false })
+        .await
+        .unwrap();
     assert_eq!(info.into_inner().group_info, commit.group_info);
 }
 
@@ -153,7 +155,7 @@ async fn private_handshakes_pass_and_external_commits_to_them_are_still_validate
         accepted(submit(&mut calls, alice.update()).await);
         alice.merge();
     }
-    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP) };
+    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP), for_substitute: false };
     let info = calls.get_group_info(request).await.unwrap().into_inner().group_info;
     let joining = Member::private("alice").join_external(&info);
     let bad = SubmitRequest { message: tampered(&joining.message), ..SubmitRequest::default() };
@@ -243,7 +245,7 @@ async fn a_member_that_resyncs_takes_along_who_waits_to_be_gone() {
     let leaving = bob.leave();
     accepted(submit(&mut calls, update).await);
     accepted(submit(&mut client(&gateway, b"bob"), leaving.clone()).await);
-    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP) };
+    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP), for_substitute: false };
     let info = calls.get_group_info(request).await.unwrap().into_inner();
     assert_eq!(info.self_removes, std::slice::from_ref(&leaving.message));
 

@@ -108,7 +108,7 @@ async fn a_group_goes_on_before_a_commit_that_nobody_can_process_and_its_author_
     bob.merge();
     cat.process_message(&update.message);
 
-    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP) };
+    let request = GetGroupInfoRequest { group_id: Bytes::from_static(GROUP), for_substitute: false };
     let info = alices.get_group_info(request).await.unwrap().into_inner().group_info;
     let joining = alice.join_external(&info);
     accepted(submit(&mut alices, joining.clone()).await);

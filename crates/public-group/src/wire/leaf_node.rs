@@ -70,6 +70,17 @@ pub struct Capabilities<'a> {
     pub credentials: TypeList<'a>,
 }
 
+impl Capabilities<'_> {
+    /// Whether these look like the capabilities of Concordat's client libraries, which list two types that no MLS library lists by
+    /// default. This is the leaf's own claim, so it must grant nothing.
+    pub fn is_of_client_library(&self) -> bool {
+        // The ts-mls client lists this private-use type, and the others list SelfRemove.
+        const MLS_ONLY: u16 = 0xf0c1;
+        self.extensions.contains(super::extension_type::LAST_RESORT)
+            && (self.proposals.contains(super::SELF_REMOVE) || self.extensions.contains(MLS_ONLY))
+    }
+}
+
 /// How a leaf node got into the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeafSource<'a> {

@@ -17,7 +17,7 @@ use super::{Forkable, authorship::Proven};
 use crate::{
     access::{Access, Freshness},
     delivery::{Delivery, Group, group_id},
-    demls::{Looked, PlacedEntry, branch_entries, branch_event},
+    demls::{GroupError, Looked, PlacedEntry, branch_entries, branch_event},
     error::GatewayError,
     limits::{BRANCH_IDS_MAX, CLIENT_PAGE_BYTES},
 };
@@ -83,7 +83,7 @@ impl Delivery {
         let _under_way = self.meter.group(&group.copy.id, bytes)?;
         let proven = &Proven::default();
         let admit = |entry: BranchEntry, looked: Looked| async move {
-            looked.admission.clone()?;
+            looked.admission.clone().map_err(GroupError::from)?;
             group.authorize_upload(self, &entry, &looked).await?;
             if self.access == Access::MembersOnly && entry.author != *client {
                 group.require_provable_author(self, (&entry, &looked), proven).await?;

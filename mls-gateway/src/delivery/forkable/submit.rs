@@ -234,7 +234,7 @@ impl Forkable {
         };
         // A repeated submission gets the answer of the first.
         if looked.admission.is_err() && !group.has(&entry.id())? {
-            looked.admission.clone()?;
+            looked.admission.clone().map_err(GroupError::from)?;
         }
         let refuse_if_due = std::mem::take(&mut submission.refuse_if_due);
         let Authorized { change, unchecked } =

@@ -80,8 +80,11 @@ async fn a_gateway_that_is_cut_off_from_the_nodes_is_served_through_another() {
     assert_eq!(accepted_in_the_end(&mut calls, &commit).await.state_id, state.to_bytes());
 
     // So does everything else that a client may want of the cluster.
-    let info =
-        calls.get_group_info(GetGroupInfoRequest { group_id: GROUP.into() }).await.unwrap().into_inner();
+    let info = calls
+        .get_group_info(GetGroupInfoRequest { group_id: GROUP.into(), for_substitute: false })
+        .await
+        .unwrap()
+        .into_inner();
     assert_eq!(info.head.unwrap().state_id, state.to_bytes());
     let policy = Some(Policy { past_epochs: Some(3), ..Policy::default() });
     let set = SetPolicyRequest { group_id: GROUP.into(), epoch: 1, policy };

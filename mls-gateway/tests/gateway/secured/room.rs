@@ -105,8 +105,10 @@ impl<'a> Room<'a> {
     }
 
     pub async fn group_info(&self, name: &str) -> Result<Bytes, Status> {
-        let answer =
-            self.calls(name).get_group_info(GetGroupInfoRequest { group_id: self.id.clone() }).await?;
+        let answer = self
+            .calls(name)
+            .get_group_info(GetGroupInfoRequest { group_id: self.id.clone(), for_substitute: false })
+            .await?;
         Ok(answer.into_inner().group_info)
     }
 

@@ -131,7 +131,7 @@ pub fn get_head(story: &Story) -> Bytes {
 }
 
 pub fn get_group_info(story: &Story) -> Bytes {
-    bytes(GetGroupInfoRequest { group_id: story.group_id.clone() })
+    bytes(GetGroupInfoRequest { group_id: story.group_id.clone(), for_substitute: false })
 }
 
 /// Of a state after everybody's removal.

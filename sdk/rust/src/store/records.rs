@@ -173,6 +173,10 @@ pub(crate) struct Resync {
     /// Number of the last entry that was applied.
     pub(crate) seq: u64,
     pub(crate) members: Roster,
+    /// Its public part, as an unsigned GroupInfo. The secrets are gone once the first external commit is built, and if that one loses,
+    /// the winner may come without a GroupInfo.
+    #[serde(default, with = "hexed", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) public_state: Vec<u8>,
 }
 
 /// [`Turns`], as far as the client has seen them in the log.

@@ -248,7 +248,11 @@ impl Transport for GrpcTransport {
     }
 
     fn get_group_info(&self, group_id: Bytes) -> Call<'_, GetGroupInfoResponse> {
-        call!(self, get_group_info, GetGroupInfoRequest { group_id })
+        call!(self, get_group_info, GetGroupInfoRequest { group_id, for_substitute: false })
+    }
+
+    fn get_public_state(&self, group_id: Bytes) -> Call<'_, GetGroupInfoResponse> {
+        call!(self, get_group_info, GetGroupInfoRequest { group_id, for_substitute: true })
     }
 
     fn report_commit(&self, request: ReportCommitRequest) -> Call<'_, ReportCommitResponse> {

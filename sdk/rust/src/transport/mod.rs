@@ -140,6 +140,11 @@ pub trait Transport: Send + Sync + 'static {
     }
     /// Returns the latest GroupInfo and the head that it belongs to.
     fn get_group_info(&self, group_id: Bytes) -> Call<'_, GetGroupInfoResponse>;
+    /// Calls `GetGroupInfo` with `for_substitute`. A transport that wraps another should forward this method,
+    /// or the client cannot recover from an invalid commit that has no usable GroupInfo.
+    fn get_public_state(&self, _group_id: Bytes) -> Call<'_, GetGroupInfoResponse> {
+        ready(Err(Status::unimplemented("this transport does not support `for_substitute`").into())).boxed()
+    }
     /// Returns whether [`get_ratchet_tree`](Transport::get_ratchet_tree) is implemented. If so, the client's
     /// KeyPackages advertise that Welcomes may omit the tree.
     fn fetches_trees(&self) -> bool {

@@ -12,6 +12,7 @@ mod direct;
 mod events;
 mod intents;
 mod interleavings;
+mod invalid_commits;
 mod invitations;
 mod kinds;
 mod large_groups;

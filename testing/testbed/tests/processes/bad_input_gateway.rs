@@ -250,7 +250,7 @@ async fn every_other_bad_request_is_refused_with_its_reason() {
         let expected = &[expected][..];
         let request = GetHeadRequest { group_id: group_id.clone(), linearizable: true };
         expect("GetHead", gateway.get_head(world.request_by(ME, request)).await.map(drop), expected);
-        let request = GetGroupInfoRequest { group_id: group_id.clone() };
+        let request = GetGroupInfoRequest { group_id: group_id.clone(), for_substitute: false };
         expect(
             "GetGroupInfo",
             gateway.get_group_info(world.request_by(ME, request)).await.map(drop),

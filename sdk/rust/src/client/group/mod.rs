@@ -22,6 +22,7 @@ mod resync;
 mod revoked;
 mod roles;
 mod run;
+mod substitute;
 mod sync;
 mod transient;
 mod unloaded;

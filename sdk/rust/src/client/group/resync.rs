@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use concordat_proto::{
     convert::{LOST_JOIN, LOST_WITHDRAWN},
-    gateway::v1::GetHeadRequest,
+    gateway::v1::{GetGroupInfoResponse, GetHeadRequest},
     log::v1::{Head, OwnGroup, Reason},
 };
 use group_log::{ChainHash, GroupId, HashLengthError, StateId};
@@ -19,6 +19,7 @@ use super::{
     consent::{Listing, is_on_branch},
     drive::{Flow, Run},
     replaced_log::Replaced,
+    substitute::{is_stuck, is_unusable},
     welcome::is_outage,
 };
 use crate::{
@@ -75,7 +76,7 @@ impl GroupDriver<'_> {
     }
 
     /// Reads the log to its end. Returns false if that is impossible from this client's position.
-    async fn reads_on(&self) -> Result<bool, Error> {
+    pub(super) async fn reads_on(&self) -> Result<bool, Error> {
         let record = self.record()?;
         // Without a state there is nothing to read with, and the external commit starts from the head.
         if record.status == Status::Joining && record.pending.is_none() && record.inviter.is_some() {
@@ -267,15 +268,21 @@ impl GroupDriver<'_> {
     /// not process an external commit on a losing branch. It may come from a lagging node, so the quorum's
     /// head is returned too.
     pub(super) async fn newest_state(&self, reason: ExternalJoinReason) -> Result<(Head, External), Error> {
+        // The sender of an unusable Welcome can also withhold the GroupInfo, and must not delay other
+        // invitations. A member that is stuck has a substitute.
+        let gives_up = reason == ExternalJoinReason::Invited || self.record().is_ok_and(|of| is_stuck(&of));
+        let is_withheld = |error: &CallError| gives_up && error.reason == Some(Reason::GroupInfoBehind);
+        let answer =
+            self.retry_unless(|| self.transport().get_group_info(self.group.to_bytes()), is_withheld).await?;
+        self.starting_point(answer).await
+    }
+
+    pub(super) async fn starting_point(
+        &self,
+        answer: GetGroupInfoResponse,
+    ) -> Result<(Head, External), Error> {
         let broken = |e: HashLengthError| Error::Protocol(e.to_string());
         let group_id = self.group.to_bytes();
-        // The sender of an unusable Welcome can also withhold the GroupInfo, and must not delay other
-        // invitations.
-        let is_withheld = |error: &CallError| {
-            reason == ExternalJoinReason::Invited && error.reason == Some(Reason::GroupInfoBehind)
-        };
-        let answer =
-            self.retry_unless(|| self.transport().get_group_info(group_id.clone()), is_withheld).await?;
         let head = answer.head.ok_or_else(|| Error::Protocol("a GroupInfo without a head".into()))?;
         let newest = if head.provenance.is_some() {
             head.clone()
@@ -304,7 +311,30 @@ impl GroupDriver<'_> {
         reason: ExternalJoinReason,
         inviter: Option<MemberId>,
     ) -> Result<(), Error> {
+        match self.join_from_published(reason, inviter.clone()).await {
+            Err(error) if is_unusable(&error) => {
+                Box::pin(self.join_from_substitute(reason, inviter, error)).await
+            }
+            begun => begun,
+        }
+    }
+
+    pub(super) async fn join_from_published(
+        &self,
+        reason: ExternalJoinReason,
+        inviter: Option<MemberId>,
+    ) -> Result<(), Error> {
         let (head, external) = self.newest_state(reason).await?;
+        self.join_from(&head, external, reason, inviter).await
+    }
+
+    pub(super) async fn join_from(
+        &self,
+        head: &Head,
+        external: External,
+        reason: ExternalJoinReason,
+        inviter: Option<MemberId>,
+    ) -> Result<(), Error> {
         let replaced = Box::pin(self.read_replaced_log(external.seq)).await?;
         let known = self.record().ok();
         let is_first_try = known.as_ref().is_none_or(|known| known.status != Status::Joining);
@@ -324,7 +354,7 @@ impl GroupDriver<'_> {
             } else if reason == ExternalJoinReason::Invited && is_first_try {
                 work.record.inviter = inviter;
             }
-            work.record.provenance = wire::provenance(&head).or(work.record.provenance.take());
+            work.record.provenance = wire::provenance(head).or(work.record.provenance.take());
             if is_voided || repairs.is_some() {
                 work.intents.repeat(|intent| {
                     matches!(intent.state, State::Voidable(_))

@@ -55,7 +55,7 @@ impl Base {
 
     /// This client is in the group by entry `seq`. If that ends a resync, tells what has happened since its last state.
     pub(crate) fn finish_resync(&mut self, seq: u64, members: &Roster) {
-        let Some(Resync { seq: read, members: known }) = self.record.resync.take() else { return };
+        let Some(Resync { seq: read, members: known, .. }) = self.record.resync.take() else { return };
         self.tell_members(&known, members);
         self.note_changes(changes_of_people(&known, members, &[], &[]));
         if let Some(departed) = Departed::between(&known.ids(), &members.ids()) {

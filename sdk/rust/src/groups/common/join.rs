@@ -56,6 +56,7 @@ impl Invitation {
 }
 
 /// The newest GroupInfo of a group, and the head that it belongs to.
+#[derive(Clone)]
 pub(crate) struct External {
     pub(crate) group: GroupId,
     pub(crate) kind: GroupKind,

@@ -17,6 +17,7 @@ pub(crate) mod provider;
 pub(crate) mod roles;
 mod roster;
 mod setup;
+pub(crate) mod substitute;
 mod timeline;
 pub(crate) mod wire;
 pub(crate) mod work;

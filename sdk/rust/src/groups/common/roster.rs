@@ -26,15 +26,20 @@ impl Roster {
     /// Whether one of these members has signed the GroupInfo, or a leaf in its tree for this very group. A gateway can make up a group with
     /// the same id from published KeyPackages, but neither of these.
     pub(crate) fn vouches_for(&self, crypto: &impl OpenMlsCrypto, published: &Published) -> bool {
-        let Published { group_info, tree } = published;
-        let tree = tree.clone().into_verified(group_info.ciphersuite(), crypto, group_info.group_id()).ok();
+        let group_info = &published.group_info;
         let scheme = group_info.ciphersuite().signature_algorithm();
         let has_signed = |key: &MemberKey| {
             OpenMlsSignaturePublicKey::new(key.signature_key.clone().into(), scheme)
                 .is_ok_and(|key| group_info.verify_no_out(crypto, &key).is_ok())
         };
-        tree.is_some_and(|tree| tree.leaves().any(|leaf| self.has_signed_leaf(leaf)))
-            || self.keys().any(has_signed)
+        self.vouches_for_tree(crypto, published) || self.keys().any(has_signed)
+    }
+
+    /// Whether one of these members has signed a leaf in the tree for this very group.
+    pub(super) fn vouches_for_tree(&self, crypto: &impl OpenMlsCrypto, published: &Published) -> bool {
+        let Published { group_info, tree } = published;
+        let tree = tree.clone().into_verified(group_info.ciphersuite(), crypto, group_info.group_id());
+        tree.is_ok_and(|tree| tree.leaves().any(|leaf| self.has_signed_leaf(leaf)))
     }
 
     /// Whether one of these members has signed a leaf of `joined` for this very group.

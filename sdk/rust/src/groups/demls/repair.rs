@@ -10,7 +10,7 @@ use crate::{
     demls::DemlsGroup,
     error::Error,
     groups::common::{identity::client_id_of, wire_format},
-    intents::{Action, Cause, Departed, Origin, Removals},
+    intents::{Action, Cause, Departed, Removals},
     model::{Committed, MemberId, Roster},
     store::{OwedRemoval, Status, backlogs},
 };
@@ -150,15 +150,6 @@ impl BranchWork<'_> {
         let undone = self.undone_removals(&lost, &head)?;
         self.intents.repeat(|intent| lost.contains(&intent.key()) && !undone.contains(&intent.key()));
         Ok(())
-    }
-
-    /// Members of a lost branch may hold this client's keys.
-    pub(super) fn renew_keys(&mut self) {
-        let is_queued =
-            self.intents.open().any(|intent| intent.action == Action::Update && intent.rides_along());
-        if !is_queued && !self.record.leaving {
-            self.push_intents(Origin::Upkeep, false, vec![Action::Update]);
-        }
     }
 
     /// A commit with these `flags` leads from `before` to `next`, on whichever branch: cancels the invitations that would undo its removals.

@@ -15,6 +15,7 @@ use openmls::{
     },
 };
 use openmls_traits::OpenMlsProvider;
+use public_group::wire::Outline;
 
 use super::{send, work::GroupWork};
 use crate::{
@@ -63,8 +64,15 @@ pub(crate) fn apply(work: &mut GroupWork, entry: &LogEntry, me: &ClientId) -> Re
 pub(crate) fn went_back(work: &mut GroupWork, held: &[LogEntry], at: Position, me: &ClientId) {
     work.record.status = Status::Active;
     for entry in held {
-        if let Item::Content(Content::Application { message }) = &entry.item {
-            said(work, entry, message, me);
+        match &entry.item {
+            Item::Content(Content::Application { message }) => said(work, entry, message, me),
+            // An external commit fails if this epoch's GroupInfo is unusable, and its author would fail again without a new one.
+            Item::Content(Content::Commit(commit))
+                if Outline::of(&commit.message).is_some_and(|outline| outline.sender.is_none()) =>
+            {
+                work.renew_keys();
+            }
+            _ => {}
         }
     }
     work.record.after_void = at.seq;

@@ -422,6 +422,13 @@ impl Transport for FaultyTransport {
         )
     }
 
+    fn get_public_state(&self, group: Bytes) -> Call<'_, pb::GetGroupInfoResponse> {
+        if self.faults().group_info.is_some() {
+            return ready(Err(Status::unimplemented("only the forged GroupInfo").into())).boxed();
+        }
+        self.new_call(self.gateway().get_public_state(group))
+    }
+
     fn subscribe(&self, request: pb::SubscribeRequest) -> Call<'_, CallStream<pb::SubscribeResponse>> {
         let delivered = Arc::clone(&self.branch_entries);
         let count = move |told: &pb::SubscribeResponse| {

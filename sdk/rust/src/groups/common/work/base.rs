@@ -104,6 +104,15 @@ impl Base {
         id
     }
 
+    /// Queues a key update, unless one is queued already.
+    pub(crate) fn renew_keys(&mut self) {
+        let is_queued =
+            self.intents.open().any(|intent| intent.action == Action::Update && intent.rides_along());
+        if !is_queued && !self.record.leaving {
+            self.push_intents(Origin::Upkeep, false, vec![Action::Update]);
+        }
+    }
+
     /// Whether the user may store so many more intents. A member that has lost its place may: it gets them done after its resync.
     pub(crate) fn check_room_for_intents(&self, count: usize) -> Result<(), Error> {
         if !matches!(self.record.status, Status::Active | Status::Stuck { .. } | Status::Joining)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use group_log::{GroupId, GroupKind, Policy, StateId, person::person_of};
+use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
 use rusqlite::Connection;
 
@@ -10,7 +11,7 @@ use super::{Base, Work};
 use crate::{
     error::Error,
     groups::{
-        common::{External, Invitation, identity::Identity, provider::Provider},
+        common::{External, Invitation, identity::Identity, provider::Provider, substitute},
         demls::{self, BranchWork},
         mls::{self, GroupWork},
     },
@@ -158,13 +159,25 @@ impl<'a> Work<'a> {
         group: &GroupId,
     ) -> Result<(Option<Resync>, Option<Policy>), Error> {
         let Some(work) = Work::load(db, crypto, group, None)? else { return Ok((None, None)) };
-        let members = match &work {
-            _ if !matches!(work.record.status, Status::Active | Status::Stuck { .. }) => None,
-            Work::Single(work) => work.mls.as_ref().map(Roster::of),
-            Work::Branching(work) => work.roster(work.fork.current())?,
+        Ok((work.last_held()?, Some(work.record.policy())))
+    }
+
+    /// The last state that this client held, if it is still a member.
+    pub(crate) fn last_held(&self) -> Result<Option<Resync>, Error> {
+        let describe = |mls: &MlsGroup| Resync {
+            seq: self.record.seq,
+            members: Roster::of(mls),
+            public_state: substitute::public_state(mls).unwrap_or_default(),
         };
-        let held = members.map(|members| Resync { seq: work.record.seq, members });
-        Ok((held.or_else(|| work.record.resync.clone()), Some(work.record.policy())))
+        let held = match self {
+            _ if !matches!(self.record.status, Status::Active | Status::Stuck { .. }) => None,
+            Work::Single(work) => work.mls.as_ref().map(describe),
+            Work::Branching(work) => match work.fork.current() {
+                Some(current) => work.look_if_held(&current, describe)?,
+                None => None,
+            },
+        };
+        Ok(held.or_else(|| self.record.resync.clone()))
     }
 }
 
