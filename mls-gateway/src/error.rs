@@ -81,6 +81,11 @@ pub enum GatewayError {
     /// The membership rules lack something, and never allow on a guess.
     #[error("the gateway cannot check this request now, because {0}; nothing has changed; try again")]
     CannotJudge(&'static str),
+    #[error(
+        "this gateway has not learnt yet which devices are revoked, so it admits nobody; try again when it has reached its cluster, \
+         or use another gateway"
+    )]
+    RevocationsUnknown,
     #[error("the outcome is unknown; submit the same bytes again to find out")]
     OutcomeUnknown,
     #[error("{what} is at its limit: {limit}; try again later")]
@@ -141,9 +146,12 @@ impl GatewayError {
             Self::Denied(_) | Self::Removed { .. } | Self::BranchLost(_) => Reason::PermissionDenied,
             Self::PushServiceNotAllowed => Reason::PushServiceNotAllowed,
             Self::Quota { .. } => Reason::Quota,
-            Self::NoQuorum | Self::Unreachable(_) | Self::CutOff | Self::CannotJudge(_) | Self::Stopping => {
-                Reason::NoQuorum
-            }
+            Self::NoQuorum
+            | Self::Unreachable(_)
+            | Self::CutOff
+            | Self::CannotJudge(_)
+            | Self::RevocationsUnknown
+            | Self::Stopping => Reason::NoQuorum,
             Self::MayNotFork => Reason::MayNotFork,
             Self::OutcomeUnknown => Reason::OutcomeUnknown,
             Self::Overloaded { .. } => Reason::Overloaded,
@@ -181,6 +189,7 @@ impl GatewayError {
             | Self::Unreachable(_)
             | Self::CutOff
             | Self::CannotJudge(_)
+            | Self::RevocationsUnknown
             | Self::Stopping => Some(NO_QUORUM_RETRY_AFTER),
             // So that clients of any version keep what they were about to send.
             Self::BranchLost(fate) => (*fate != LOST_WITHDRAWN).then_some(NO_QUORUM_RETRY_AFTER),

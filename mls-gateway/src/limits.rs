@@ -6,6 +6,14 @@ use std::time::Duration;
 
 /// After a start, calls wait so long for a node that tells which devices are revoked.
 pub(crate) const RESTRICTIONS_AT_START: Duration = Duration::from_secs(1);
+/// They wait so much longer at a gateway that knows no revocations yet, because it would have to refuse them.
+pub(crate) const FIRST_RESTRICTIONS_WAIT: Duration = Duration::from_secs(4);
+/// How long a gateway that reaches the directory again keeps relayed restrictions that its node does not confirm. The node may be catching up.
+pub(crate) const RELAYED_RESTRICTIONS_KEPT: Duration = Duration::from_secs(60);
+/// The most that a neighbour may send as one list of restrictions.
+pub(crate) const RELAYED_RESTRICTIONS_BYTES_MAX: usize = 256 << 20;
+/// A gateway that keeps relayed restrictions of so many people asks for no more.
+pub(crate) const RELAYED_RESTRICTIONS_MAX: usize = 1 << 20;
 /// Signals from nodes that wait to be passed on. The oldest are dropped.
 pub(crate) const SIGNALS_QUEUED: usize = 1024;
 /// Signals that are passed on at the same time.

@@ -30,7 +30,10 @@ service_kit::metrics! {
     FOLLOW_SWITCHES = Counter "concordat_gateway_follow_switches_total", "Switches to following another node, by cause";
     LOG_MISMATCHES = Counter "concordat_gateway_log_mismatches_total", "Logs received from a node that did not match their hashes";
     TOKEN_KEYS_RELOADS = Counter "concordat_gateway_token_keys_reloads_total", "Reloads of changed token keys, by result (published, refused)";
-    REFUSALS = Counter "concordat_gateway_access_refusals_total", "Rejected calls, by reason (unauthenticated, denied, not_a_member, quota)";
+    REFUSALS = Counter "concordat_gateway_access_refusals_total", "Rejected calls, by reason (unauthenticated, denied, not_a_member, quota, \
+        revocations_unknown)";
+    REVOCATIONS_KNOWN = Gauge "concordat_gateway_revocations_known", "0 while the gateway has no list of revoked devices and refuses all \
+        clients, else 1";
     ROSTERS = Gauge "concordat_gateway_rosters", "Groups whose member list is cached";
     ROSTER_READS = Counter "concordat_gateway_roster_reads_total", "Lookups of a group's members in its log, by need (shown, confirmed)";
     MODE = Gauge "concordat_gateway_shard_mode", "Mode of a shard: 1 ordered, 2 suspect, 3 unavailable";
@@ -360,6 +363,10 @@ pub(crate) fn mesh_bytes(bytes: u64) {
 /// What became of a wake-up, or of one place where a device was to be woken.
 pub(crate) fn wakeup(outcome: &'static str) {
     counter!(WAKEUPS, "outcome" => outcome).increment(1);
+}
+
+pub(crate) fn revocations_known(is_known: bool) {
+    gauge!(REVOCATIONS_KNOWN).set(f64::from(is_known));
 }
 
 pub(crate) fn identity(foreign_nodes: usize, is_id_shared: bool) {

@@ -248,9 +248,7 @@ impl Gateway {
             tasks.push(spawn(watch_storage(&readiness, demls.data_dir.clone(), store.clone())));
         }
         if let Some(store) = &store {
-            let (stored, last) = store.restrictions()?;
-            restrictions.extend(stored, last);
-            restrictions.set_stored(last);
+            revocations::load(store, &restrictions)?;
             tasks.push(spawn(scrub(Arc::clone(store))));
             tasks.push(spawn(catalogue::store(Arc::clone(&cluster), Arc::clone(store))));
         }
@@ -274,7 +272,7 @@ impl Gateway {
             paths: std::sync::OnceLock::new(),
             clock: Arc::clone(&parts.clock),
         });
-        tasks.push(spawn(revocations::follow(Arc::clone(&directory), store.clone())));
+        tasks.push(spawn(revocations::follow(&readiness, Arc::clone(&directory), store.clone())));
         let demls = match (parts.demls, store) {
             (Some(demls), Some(store)) => {
                 let (bound, cluster_id) =

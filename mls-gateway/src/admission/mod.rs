@@ -64,6 +64,7 @@ impl Admission {
         principal.inspect_err(|error| {
             metrics::refusal(match error {
                 GatewayError::Denied(_) | GatewayError::Removed { .. } => "denied",
+                GatewayError::RevocationsUnknown => "revocations_unknown",
                 _ => "unauthenticated",
             });
         })

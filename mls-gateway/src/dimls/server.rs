@@ -165,9 +165,7 @@ fn serve_clients(
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
         .with_service_name("concordat.gateway.v1.DimlsGroups")
         .build_v1()?;
-    // Without a cluster there are no accounts.
-    let restrictions = crate::identity::Restrictions::new();
-    restrictions.loaded.cancel();
+    let restrictions = crate::identity::Restrictions::none();
     let authenticator: Arc<dyn Authenticator> =
         Arc::new(crate::identity::Devices { people: authenticator, restrictions });
     let admission = Admission::new(Arc::clone(&authenticator), Arc::clone(&api.meter));

@@ -206,6 +206,9 @@ impl Files {
         let mut streams = BTreeMap::<String, AbortOnDropHandle<()>>::new();
         // Erased people's files must not be served before the erasures are known.
         self.delivery.restrictions.loaded.cancelled().await;
+        while !self.delivery.restrictions.is_complete() {
+            sleep(crate::limits::RETRY_PAUSE_MAX).await;
+        }
         loop {
             streams.retain(|_, stream| !stream.is_finished());
             for (address, node) in self.delivery.cluster.file_exchanges() {

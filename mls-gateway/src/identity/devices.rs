@@ -1,10 +1,10 @@
 //! Which of a person's devices calls, and whether it is shut out.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -36,6 +36,8 @@ pub(crate) struct Restrictions {
     by_person: RwLock<HashMap<Digest, (Restriction, u64)>>,
     /// Accounts as a site or an operator has changed them here, while that is ahead of the directory.
     local: RwLock<HashMap<Digest, LocalRestriction>>,
+    /// What gateways of other sites have passed on, if that is ahead of `by_person`. It only ever refuses callers.
+    relayed: RwLock<Option<Relayed>>,
     /// Rises with every change.
     version: AtomicU64,
     /// By the first byte of a person's digest, so that a revocation wakes few streams.
@@ -44,8 +46,19 @@ pub(crate) struct Restrictions {
     advanced: watch::Sender<()>,
     /// The number up to which they are on this gateway's disk, too.
     on_disk: watch::Sender<u64>,
+    /// Whether `by_person` has had all restrictions at some time.
+    is_complete: AtomicBool,
+    /// Cancelled once that is so, or a neighbour has relayed the rest. Until then anybody may be revoked, and nobody is admitted.
+    pub(crate) known: CancellationToken,
     /// Calls wait for this after a start.
     pub(crate) loaded: CancellationToken,
+}
+
+#[derive(Default)]
+struct Relayed {
+    /// Each with the last number of the page that it came in.
+    by_person: HashMap<Digest, (Restriction, u64)>,
+    last: u64,
 }
 
 /// A restriction that the directory has not sent yet.
@@ -60,18 +73,39 @@ pub(crate) struct LocalRestriction {
 impl Restrictions {
     /// None yet.
     pub(crate) fn new() -> Arc<Self> {
-        let (by_person, local, version, last, on_disk, loaded) = Default::default();
+        let (by_person, local, relayed, version, last, on_disk, is_complete, known, loaded) =
+            Default::default();
         let changed = std::array::from_fn(|_| watch::Sender::new(()));
         Arc::new(Self {
             by_person,
             local,
+            relayed,
             version,
             changed,
             last,
             advanced: watch::Sender::new(()),
             on_disk,
+            is_complete,
+            known,
             loaded,
         })
+    }
+
+    /// For a gateway without a cluster, which has no accounts.
+    pub(crate) fn none() -> Arc<Self> {
+        let restrictions = Self::new();
+        restrictions.set_complete();
+        restrictions.loaded.cancel();
+        restrictions
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.is_complete.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_complete(&self) {
+        self.is_complete.store(true, Ordering::Release);
+        self.known.cancel();
     }
 
     /// The number up to which the directory's restrictions are here.
@@ -92,14 +126,50 @@ impl Restrictions {
         self.advanced.send_replace(());
     }
 
-    /// What a gateway may lack that has those up to the number `after`, encoded, and the number up to which it then has them.
-    pub(crate) fn since(&self, after: u64) -> (Vec<bytes::Bytes>, u64) {
-        let last = self.last();
-        if last <= after {
-            return (Vec::new(), last);
+    /// The number up to which neighbours have relayed restrictions, if any are kept.
+    pub(crate) fn relayed_last(&self) -> Option<u64> {
+        self.relayed.read().as_ref().map(|relayed| relayed.last)
+    }
+
+    pub(crate) fn relayed_people(&self) -> usize {
+        self.relayed.read().as_ref().map_or(0, |relayed| relayed.by_person.len())
+    }
+
+    /// Adds what a neighbour has relayed, up to the number `last`.
+    pub(crate) fn extend_relayed(&self, newer: Vec<Restriction>, last: u64) {
+        let woken: BTreeSet<_> = newer.iter().map(|of| usize::from(of.person[0])).collect();
+        let mut guard = self.relayed.write();
+        let relayed = guard.get_or_insert_default();
+        relayed.by_person.extend(newer.into_iter().map(|of| (of.person, (of, last))));
+        relayed.last = relayed.last.max(last);
+        drop(guard);
+        woken.into_iter().for_each(|index| self.changed[index].send_replace(()));
+    }
+
+    pub(crate) fn drop_relayed(&self) {
+        *self.relayed.write() = None;
+    }
+
+    /// What a gateway may lack that has those up to the number `after`, encoded, and the number up to which it then has them. `None` if
+    /// this gateway has no complete list itself.
+    pub(crate) fn since(&self, after: u64, with_relayed: bool) -> Option<(Vec<bytes::Bytes>, u64)> {
+        let guard = self.relayed.read();
+        let relayed = guard.as_ref().filter(|_| with_relayed);
+        if !self.is_complete() && relayed.is_none() {
+            return None;
         }
-        let all = self.by_person.read();
-        (all.values().filter(|(_, number)| *number > after).map(|(of, _)| of.encode().into()).collect(), last)
+        let own_last = self.last();
+        let relayed = relayed.filter(|relayed| relayed.last > own_last);
+        let last = relayed.map_or(own_last, |relayed| relayed.last);
+        if last <= after {
+            return Some((Vec::new(), last));
+        }
+        let own = self.by_person.read();
+        let newer = (own.iter().chain(relayed.into_iter().flat_map(|relayed| &relayed.by_person)))
+            .filter(|(_, (_, number))| *number > after);
+        // A person's relayed restriction comes later, and replaces the own one.
+        let newer: BTreeMap<_, _> = newer.map(|(person, (of, _))| (person, of)).collect();
+        Some((newer.into_values().map(|of| of.encode().into()).collect(), last))
     }
 
     /// Sets or ends what the site knows of a person's account.
@@ -132,6 +202,11 @@ impl Restrictions {
 
     pub(crate) fn set_stored(&self, number: u64) {
         self.on_disk.send_replace(number);
+    }
+
+    /// Whether those up to this number would survive a crash.
+    pub(crate) fn is_stored(&self, number: u64) -> bool {
+        *self.on_disk.borrow() >= number
     }
 
     /// Completes when those up to this number would survive a crash.
@@ -224,10 +299,16 @@ impl Principal {
         let (Some(Device { restrictions, .. }), client) = (&self.device, self.client.as_bytes()) else {
             return Ok(());
         };
+        // The directory's copy is read last, because it is filled before the others are cleared.
+        let is_known = restrictions.known.is_cancelled();
         let local = find(&restrictions.local, client, |local| admits(&local.restriction));
-        // Both have to let it in.
-        let mut verdicts = local.into_iter().chain(restrictions.of_directory(client, admits));
-        verdicts.try_for_each(|verdict| verdict.map_err(GatewayError::Refused))
+        let relayed = restrictions.relayed.read().as_ref().and_then(|relayed| {
+            relayed.by_person.get(&digest(person_of(client))).map(|(restriction, _)| admits(restriction))
+        });
+        // All have to let it in.
+        let mut verdicts = local.into_iter().chain(restrictions.of_directory(client, admits)).chain(relayed);
+        verdicts.try_for_each(|verdict| verdict.map_err(GatewayError::Refused))?;
+        if is_known { Ok(()) } else { Err(GatewayError::RevocationsUnknown) }
     }
 
     /// Completes when this device is shut out.
@@ -314,5 +395,47 @@ impl Authenticator for Devices {
                 .then(|()| futures::future::OptionFuture::from(keys).map(drop))
                 .boxed(),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use group_log::account::Account;
+
+    use super::*;
+
+    const SECRET: &str = "a secret of at least thirty-two characters";
+
+    fn phone(restrictions: &Arc<Restrictions>) -> Principal {
+        let mut phone = Principal::unproven(ClientId::new(&b"ann;device=phone"[..]).unwrap());
+        phone.device = Some(Device { secret: Some(SECRET.into()), restrictions: Arc::clone(restrictions) });
+        phone
+    }
+
+    /// Ann's account after this one of her two devices was revoked.
+    fn without(name: &str) -> Restriction {
+        let (mut account, ann) = (Account::default(), ClientId::new(&b"ann"[..]).unwrap());
+        for name in ["phone", "laptop"] {
+            let secret = if name == "phone" { SECRET } else { "another" };
+            let device = Presented::new(ann.with_device(name).unwrap(), secret.as_bytes(), 1);
+            account.register(&device, 1).unwrap();
+        }
+        account.revoke(&ann.with_device(name).unwrap(), 2);
+        account.restriction(b"ann").unwrap()
+    }
+
+    #[test]
+    fn what_a_neighbour_relays_refuses_callers_and_has_no_other_effect() {
+        let restrictions = Restrictions::none();
+        restrictions.extend_relayed(vec![without("phone")], u64::MAX);
+        assert!(phone(&restrictions).check_device().is_err());
+        assert!(restrictions.of(b"ann;device=phone", |_| ()).is_none());
+        assert_eq!((restrictions.last(), restrictions.since(0, false)), (0, Some((Vec::new(), 0))));
+        restrictions.drop_relayed();
+        phone(&restrictions).check_device().unwrap();
+
+        restrictions.extend(vec![without("phone")], 1);
+        restrictions.extend_relayed(vec![without("laptop")], 2);
+        assert!(phone(&restrictions).check_device().is_err(), "a neighbour has undone a revocation");
     }
 }

@@ -79,6 +79,13 @@ pub(super) async fn restrictions(
     request: ReadRestrictionsRequest,
 ) -> Result<ReadRestrictionsResponse, ApiError> {
     let (mut changes, directory) = (node.hub.restrictions(), directory(node, false).await?);
+    // A new gateway takes its first answer for the whole list, so a copy that is still being filled must not give it.
+    if request.after == 0 && !request.waits {
+        let committed = directory.committed_index().max(1);
+        if !directory.applied(committed, node.timing.read).await {
+            return Err(ApiError::Recovering);
+        }
+    }
     let read = || {
         let directory = directory.clone();
         blocking(move || {

@@ -19,13 +19,13 @@ use concordat_proto::{
     files::v1::{StoreRequest, StoreResponse},
     log::v1 as log,
     ordering::v1::{
-        CheckSignatureKeysRequest, CheckSignatureKeysResponse, KeyVerdict, Outcome, ReadRestrictionsResponse,
-        SignatureKey,
+        CheckSignatureKeysRequest, CheckSignatureKeysResponse, KeyVerdict, Outcome, SignatureKey,
     },
     relay::v1::{self as pb, relay_client::RelayClient, sequence_response},
 };
 pub(super) use copies::PeerState;
-use group_log::{GroupId, fork::GatewayId};
+use futures::TryFutureExt;
+use group_log::{GroupId, account::Restriction, fork::GatewayId};
 pub(crate) use link::listen_to_peers;
 use parking_lot::Mutex;
 use prost::Message;
@@ -35,14 +35,17 @@ pub(crate) use server::{RelayApi, branch_entries, serve};
 use service_kit::channel::Channel;
 use tokio::{sync::watch, time::timeout};
 use tonic::{
-    Request, Status,
+    Request, Response, Status,
     metadata::{AsciiMetadataValue, MetadataMap, MetadataValue},
 };
 
 use crate::{
     cluster::{Final, is_final},
     error::GatewayError,
-    limits::{DIRECTORY_SHARD, RELAY_FORWARD_TIMEOUT, RELAY_HOPS_MAX, RELAY_REQUEST_TIMEOUT},
+    limits::{
+        DIRECTORY_SHARD, RELAY_FORWARD_TIMEOUT, RELAY_HOPS_MAX, RELAY_REQUEST_TIMEOUT,
+        RELAYED_RESTRICTIONS_BYTES_MAX,
+    },
 };
 
 /// The metadata key in which a gateway names itself to another: its 16 bytes.
@@ -118,6 +121,10 @@ impl Relay {
         self.state.lock().neighbours.len()
     }
 
+    pub(crate) fn neighbours(&self) -> Vec<GatewayId> {
+        self.state.lock().neighbours.keys().copied().collect()
+    }
+
     /// The neighbours that are gateways of this same site.
     pub(crate) fn same_site(&self) -> BTreeSet<GatewayId> {
         self.state.lock().same_site.clone()
@@ -177,23 +184,33 @@ impl Relay {
         .await
     }
 
-    /// The restrictions after a number that another gateway of this site has, as one page.
+    /// The restrictions after a number that a neighbour has, and the number up to which they complete the list. Fails if the neighbour has
+    /// no complete list itself.
     pub(crate) async fn fetch_restrictions(
         &self,
         from: GatewayId,
         after: u64,
-    ) -> Result<ReadRestrictionsResponse, Status> {
-        let reading = async {
-            let request = self.signed(pb::FetchRestrictionsRequest { after });
-            let mut parts = self.neighbour(Some(from))?.fetch_restrictions(request).await?.into_inner();
-            let mut page = ReadRestrictionsResponse::default();
-            while let Some(part) = parts.message().await? {
-                page.restrictions.extend(part.restrictions);
-                page.last = part.last;
+        with_relayed: bool,
+    ) -> Result<(Vec<Restriction>, u64), Status> {
+        let request = self.signed(pb::FetchRestrictionsRequest { after, with_relayed });
+        let mut client = self.neighbour(Some(from))?;
+        let mut parts = within(RELAY_REQUEST_TIMEOUT, client.fetch_restrictions(request)).await?;
+        let (mut newer, mut bytes, mut end) = (Vec::new(), 0, None);
+        // The timeout is for silence, because the list can be long.
+        while let Some(part) = within(RELAY_FORWARD_TIMEOUT, parts.message().map_ok(Response::new)).await? {
+            // Empty messages count too, so that the stream ends.
+            bytes += part.encoded_len().max(1024);
+            if bytes > RELAYED_RESTRICTIONS_BYTES_MAX {
+                return Err(GatewayError::Protocol("too many restrictions").into());
             }
-            Ok(tonic::Response::new(page))
-        };
-        within(RELAY_FORWARD_TIMEOUT, reading).await
+            for restriction in &part.restrictions {
+                let undecodable = |_| GatewayError::Protocol("a restriction that cannot be decoded");
+                newer.push(Restriction::decode(restriction).map_err(undecodable)?);
+            }
+            // An older gateway answers with 0 also if it knows nothing.
+            end = (part.is_complete || part.last > 0).then_some(part.last);
+        }
+        Ok((newer, end.ok_or(GatewayError::RevocationsUnknown)?))
     }
 
     /// Asks a gateway, through others if need be, to sequence an entry.
@@ -320,10 +337,10 @@ fn foreign(expected: &str, got: &str) -> GatewayError {
 
 async fn within<T>(
     limit: Duration,
-    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+    call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Status> {
     match timeout(limit, call).await {
-        Ok(answer) => answer.map(tonic::Response::into_inner),
+        Ok(answer) => answer.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded("timed out")),
     }
 }

@@ -324,16 +324,15 @@ impl RelayService for RelayApi {
         request: Request<pb::FetchRestrictionsRequest>,
     ) -> Result<Response<Self::FetchRestrictionsStream>, Status> {
         const PER_MESSAGE: usize = 32;
-        let (newer, last) = self.common_site(&request)?.restrictions.since(request.get_ref().after);
-        let parts = stream::iter(newer)
-            .chunks(PER_MESSAGE)
-            .map(|part| (part, 0))
-            .chain(stream::iter([(Vec::new(), last)]));
-        Ok(Response::new(
-            parts
-                .map(|(restrictions, last)| Ok(pb::FetchRestrictionsResponse { restrictions, last }))
-                .boxed(),
-        ))
+        // Nodes give the same list to every gateway.
+        self.check(&request).inspect_err(refused)?;
+        let pb::FetchRestrictionsRequest { after, with_relayed } = request.into_inner();
+        let known = self.site.as_ref().and_then(|site| site.restrictions.since(after, with_relayed));
+        let (newer, last) = known.ok_or(GatewayError::RevocationsUnknown)?;
+        let part = |restrictions| pb::FetchRestrictionsResponse { restrictions, ..Default::default() };
+        let end = pb::FetchRestrictionsResponse { restrictions: Vec::new(), last, is_complete: true };
+        let parts = stream::iter(newer).chunks(PER_MESSAGE).map(part).chain(stream::iter([end]));
+        Ok(Response::new(parts.map(Ok).boxed()))
     }
 
     async fn share_residents(

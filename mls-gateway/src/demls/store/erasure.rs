@@ -5,38 +5,89 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, WriteBatch};
 
 use super::{Store, StoreError};
 
-/// A restriction, by the digest of its person. Alone: the number up to which they are here.
+/// A restriction, by the digest of its person. Alone: the number up to which they are here, followed by one more byte if the copy has
+/// never been complete. Older versions ignore that byte.
 pub(super) const RESTRICTION: u8 = b'x';
+/// The same for the restrictions that neighbours have relayed.
+pub(super) const RELAYED: u8 = b'X';
+/// The value under [`RESTRICTION`] alone, before any restriction is known.
+pub(super) const NONE_KNOWN: [u8; 9] = [0; 9];
 /// A group was deleted since the files were last rewritten.
 pub(super) const UNSCRUBBED: &[u8] = b"\0unscrubbed";
 
+/// The number up to which a copy has the restrictions, and whether it has ever had all.
+type Mark = (u64, bool);
+
 impl Store {
-    /// The restrictions, and the number up to which they are complete. Blocks.
-    pub(crate) fn restrictions(&self) -> Result<(Vec<Restriction>, u64), StoreError> {
-        let (mut all, mut last) = (Vec::new(), 0);
-        for row in self.scan(&[RESTRICTION], &[RESTRICTION]) {
+    /// The restrictions, the number up to which they are here, and whether they have ever been complete. Blocks.
+    pub(crate) fn restrictions(&self) -> Result<(Vec<Restriction>, u64, bool), StoreError> {
+        // Older versions wrote no number in a cluster without revocations. A storage that they have bound has had that empty list.
+        if self.cluster().is_none() && self.get(&[RESTRICTION])?.is_none() {
+            self.put_restrictions(&[], Some((0, false)))?;
+        }
+        let (all, mark) = self.read_restrictions(RESTRICTION)?;
+        let (last, is_complete) = mark.unwrap_or((0, true));
+        Ok((all, last, is_complete))
+    }
+
+    /// The restrictions that neighbours have relayed, and the number up to which they are here. Blocks.
+    pub(crate) fn relayed_restrictions(&self) -> Result<Option<(Vec<Restriction>, u64)>, StoreError> {
+        let (all, mark) = self.read_restrictions(RELAYED)?;
+        Ok(mark.map(|(last, _)| (all, last)))
+    }
+
+    fn read_restrictions(&self, kind: u8) -> Result<(Vec<Restriction>, Option<Mark>), StoreError> {
+        let (mut all, mut mark) = (Vec::new(), None);
+        for row in self.scan(&[kind], &[kind]) {
             match row? {
                 (key, value) if key.len() == 1 => {
-                    last = value.first_chunk().copied().map_or(0, u64::from_be_bytes)
+                    mark =
+                        Some((value.first_chunk().copied().map_or(0, u64::from_be_bytes), value.len() == 8))
                 }
                 (_, value) => all.push(Restriction::decode(&value)?),
             }
         }
-        Ok((all, last))
+        Ok((all, mark))
     }
 
     /// Durable when it returns. Blocks.
     pub(crate) fn put_restrictions(
         &self,
         newer: &[Restriction],
+        mark: Option<Mark>,
+    ) -> Result<(), StoreError> {
+        self.write_restrictions(RESTRICTION, newer, mark)
+    }
+
+    /// Durable when it returns. Blocks.
+    pub(crate) fn put_relayed_restrictions(
+        &self,
+        newer: &[Restriction],
         last: Option<u64>,
+    ) -> Result<(), StoreError> {
+        self.write_restrictions(RELAYED, newer, last.map(|last| (last, true)))
+    }
+
+    /// Durable when it returns. Blocks.
+    pub(crate) fn drop_relayed_restrictions(&self) -> Result<(), StoreError> {
+        let mut batch = WriteBatch::default();
+        batch.delete_range([RELAYED], [RELAYED + 1]);
+        self.write(batch).and_then(|()| self.sync())
+    }
+
+    fn write_restrictions(
+        &self,
+        kind: u8,
+        newer: &[Restriction],
+        mark: Option<Mark>,
     ) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         for restriction in newer {
-            batch.put([&[RESTRICTION][..], &restriction.person].concat(), restriction.encode());
+            batch.put([&[kind][..], &restriction.person].concat(), restriction.encode());
         }
-        if let Some(last) = last {
-            batch.put([RESTRICTION], last.to_be_bytes());
+        if let Some((last, is_complete)) = mark {
+            let suffix: &[u8] = if is_complete { &[] } else { &[0] };
+            batch.put([kind], [&last.to_be_bytes()[..], suffix].concat());
         }
         self.write(batch).and_then(|()| self.sync())
     }

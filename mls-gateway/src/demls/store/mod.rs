@@ -180,9 +180,10 @@ impl Store {
             }
             batch.delete_range(from, vec![kind + 1]);
         }
-        for kind in [erasure::RESTRICTION, directory::DIRECTORY] {
+        for kind in [erasure::RESTRICTION, erasure::RELAYED, directory::DIRECTORY] {
             batch.delete_range([kind], [kind + 1]);
         }
+        batch.put([erasure::RESTRICTION], erasure::NONE_KNOWN);
         self.keep_own_people(&mut batch)?;
         batch.delete(CONTACT);
         batch.delete(catalogue::CATALOGUE);

@@ -9,6 +9,7 @@ mod public_keys;
 mod real_cluster;
 mod registration;
 mod relay;
+mod revocations;
 mod sequencer;
 mod site;
 mod together;
