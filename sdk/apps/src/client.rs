@@ -246,7 +246,7 @@ impl Client {
         self.core.run(async move |app| app.search(&new_search(text, limit, cursor))).await
     }
 
-    /// Processes the waiting invitations and reads all groups to their end.
+    /// Processes the waiting invitations and reads all groups to their end. A group that is broken or waits emits a problem, and does not fail the call.
     pub async fn sync(&self) -> Result<(), ConcordatError> {
         self.core.run(async move |app| app.sync().await).await
     }

@@ -151,7 +151,7 @@ impl Group {
         self.run(async move |group| group.delete().await).await
     }
 
-    /// Deletes the group and its messages from this device. An MLS or DeMLS group has to be left first.
+    /// Deletes the group and its messages from this device. In an MLS or DeMLS group that works, call `leave` first.
     pub async fn forget(&self) -> Result<(), ConcordatError> {
         self.run(async move |group| group.forget().await).await
     }

@@ -179,6 +179,9 @@ pub const STATE_FILE_WAIT: Duration = Duration::from_secs(5);
 /// How often a running client checks whether its keys need rotating.
 pub const UPKEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// How long a call that works in all groups retries one of them. A service worker has only seconds to show a notification.
+pub(crate) const BRIEF_PATIENCE: Duration = Duration::from_secs(2);
+
 /// Timeout for one call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 

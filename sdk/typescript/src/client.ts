@@ -367,7 +367,10 @@ export class Client {
     return unverified
   }
 
-  /** Processes the waiting invitations and reads all groups to their end. A service worker calls it for a push notification. */
+  /**
+   * Processes the waiting invitations and reads all groups to their end. A service worker calls it for a push notification. A group that is broken or
+   * waits emits `problem`, and does not fail the call.
+   */
   async sync(): Promise<void> {
     await this.#ask("sync()", { type: "syncAll" })
   }

@@ -217,6 +217,6 @@ export interface Group {
    * signed the state that the gateway offers, unless `trustGateway` is set.
    */
   rejoin(options?: { trustGateway?: boolean }): Promise<void>
-  /** Deletes the group and its messages from this device. An MLS or DeMLS group has to be left first. */
+  /** Deletes the group and its messages from this device. In an MLS or DeMLS group that works, call `leave` first. */
   forget(): Promise<void>
 }

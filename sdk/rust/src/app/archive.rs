@@ -198,7 +198,8 @@ impl App {
         };
         let id = id.ok_or_else(|| invalid("is damaged"))?;
         let me = self.client().id().as_bytes();
-        let record = if let AnyGroupId::Logged(id) = &id { groups::read_record(db, id)? } else { None };
+        let record =
+            if let AnyGroupId::Logged(id) = &id { groups::read_intact_record(db, id)? } else { None };
         // A device that has joined after the other person left learns only from the archive who that was.
         let provenance = record.as_ref().and_then(|record| record.provenance.as_ref());
         let is_trusted = record.is_none() || provenance.is_some_and(|of| of.has_verified_leaves);

@@ -7,7 +7,10 @@ use group_log::{ClientId, GroupId, dimls::DgroupId, roles::Roles};
 use super::{
     App, Error, ErrorReason, Group, GroupKind, GroupState, GroupStatus, Outcome, group::key_change, safe,
 };
-use crate::{AnyGroupId, Status, client::Retries, limits::CALL_TIMEOUT, store::outbox::Special, text::name};
+use crate::{
+    AnyGroupId, Status, client::Retries, error::unless_damaged, limits::CALL_TIMEOUT, store::outbox::Special,
+    text::name,
+};
 
 type Call<'a, T = ()> = BoxFuture<'a, Result<T, Error>>;
 
@@ -19,7 +22,7 @@ pub(super) trait Backend: Sync {
     /// Whether this client is in the group, or on its way in.
     fn is_open(&self, app: &App) -> bool;
 
-    /// Sets the fields that do not come from the timeline. `is_unaccepted` is set already.
+    /// Sets the fields that do not come from the timeline. `is_unaccepted` is set already. For a damaged group it fails halfway.
     fn fill_state(&self, app: &App, state: &mut GroupState) -> Result<(), Error>;
 
     /// The reason why the group cannot be followed now.
@@ -35,11 +38,13 @@ pub(super) trait Backend: Sync {
 
     fn flush<'a>(&'a self, app: &'a App) -> Call<'a>;
 
-    fn sync<'a>(&'a self, app: &'a App, retries: Retries) -> Call<'a>;
+    fn sync<'a>(&'a self, app: &'a App) -> Call<'a>;
 
     fn update<'a>(&'a self, app: &'a App) -> Call<'a, Option<Outcome>>;
 
     fn remove<'a>(&'a self, app: &'a App, people: &'a [ClientId]) -> Call<'a, Option<Outcome>>;
+
+    fn leave<'a>(&'a self, app: &'a App) -> Call<'a>;
 
     /// Fails unless the group can be forgotten as it is.
     fn check_forgettable(&self, app: &App) -> Result<(), Error>;
@@ -58,19 +63,28 @@ impl Group {
 
 impl Backend for GroupId {
     fn is_held(&self, app: &App) -> bool {
-        app.client().record(self).is_ok()
+        app.client().record(self).map_or_else(|error| error.is_damage(), |record| !record.is_forgotten)
     }
 
     fn is_open(&self, app: &App) -> bool {
-        app.client()
-            .record(self)
-            .is_ok_and(|record| !matches!(record.status, Status::Left(_) | Status::Closed))
+        app.client().record(self).map_or_else(
+            |error| error.is_damage(),
+            |record| !record.is_forgotten && !matches!(record.status, Status::Left(_) | Status::Closed),
+        )
     }
 
     fn fill_state(&self, app: &App, state: &mut GroupState) -> Result<(), Error> {
         let (client, id) = (app.client(), self);
+        state.kind = GroupKind::Mls;
+        let record = &client.record(id)?;
+        if record.is_forgotten {
+            return Err(crate::Error::UnknownGroup.into());
+        }
+        (state.kind, state.status) = (record.kind().into(), (&record.shown_status()).into());
+        state.inviter = record.inviter.as_ref().map(|inviter| name(&inviter.0));
+        state.is_invitation =
+            state.is_unaccepted && unless_damaged(client.driver(id).awaits_answer())?.unwrap_or(true);
         let base = client.driver(id).base()?;
-        let record = &base.record;
         let (epoch, members, authenticator) = match client.driver(id).outline(record) {
             Ok(outline) => {
                 state.roles = outline.roles.map(|roles| Roles::read(&roles).into());
@@ -79,21 +93,21 @@ impl Backend for GroupId {
             // A client that cannot act in the group may still hold a state.
             Err(_) => client.group(id).map(|view| (view.epoch, view.members, view.epoch_authenticator))?,
         };
-        (state.kind, state.status) = (record.kind().into(), (&record.shown_status()).into());
         state.is_provisional =
             record.status != Status::Joining && record.stands_in().is_some_and(|at| at != record.state_id());
         (state.epoch, state.seq, state.outbox) = (safe(epoch), safe(record.seq), base.outbox.len() as u64);
         state.next = GroupId::new(record.successor.clone()).ok().map(hex::encode);
         state.members = members.iter().map(|member| name(member)).collect();
         state.name = base.shown_name().map(|name| name.text);
-        state.inviter = record.inviter.as_ref().map(|inviter| name(&inviter.0));
-        state.is_invitation = state.is_unaccepted && client.driver(id).awaits_answer()?;
         state.authenticator = authenticator.into();
         state.key_changes = client.notices_with_seq(id)?.into_iter().filter_map(key_change).collect();
         Ok(())
     }
 
     fn problem(&self, app: &App) -> Result<Option<Error>, Error> {
+        if let Some(damage) = app.client().driver(self).damage()? {
+            return Ok(Some(Error::new(ErrorReason::StateDamaged, damage)));
+        }
         Ok(match app.client().record(self)?.status {
             Status::Stuck { seq, reason } => Some(crate::Error::Stuck { seq, reason }.into()),
             _ => None,
@@ -116,8 +130,8 @@ impl Backend for GroupId {
         async move { Ok(app.client().flush(self).await?) }.boxed()
     }
 
-    fn sync<'a>(&'a self, app: &'a App, retries: Retries) -> Call<'a> {
-        async move { Ok(app.client().context(retries).driver(self).sync().await.map(drop)?) }.boxed()
+    fn sync<'a>(&'a self, app: &'a App) -> Call<'a> {
+        async move { Ok(app.client().sync(self).await.map(drop)?) }.boxed()
     }
 
     fn update<'a>(&'a self, app: &'a App) -> Call<'a, Option<Outcome>> {
@@ -132,8 +146,14 @@ impl Backend for GroupId {
         .boxed()
     }
 
+    fn leave<'a>(&'a self, app: &'a App) -> Call<'a> {
+        async move { Ok(app.client().leave(self).await?) }.boxed()
+    }
+
     fn check_forgettable(&self, app: &App) -> Result<(), Error> {
-        if self.is_open(app) {
+        // To the user, a dormant invitation is one like any other.
+        let is_dormant = app.client().record(self).is_ok_and(|record| record.is_dormant());
+        if self.is_open(app) && (is_dormant || !app.client().driver(self).may_forget()?) {
             return Err(Error::new(
                 ErrorReason::Member,
                 "this client is a member of the group; leave it first",
@@ -172,7 +192,12 @@ impl Backend for DgroupId {
     }
 
     fn problem(&self, app: &App) -> Result<Option<Error>, Error> {
-        let problem = app.dgroups().problem(self)?.borrow().clone();
+        let problem = match app.dgroups().problem(self).map_err(Error::from) {
+            Err(error) if error.is_damage() => {
+                return Ok(Some(Error::new(ErrorReason::StateDamaged, error.message)));
+            }
+            problem => problem?.borrow().clone(),
+        };
         Ok(problem.map(|problem| Error::new(ErrorReason::NotFollowed, problem)))
     }
 
@@ -198,7 +223,7 @@ impl Backend for DgroupId {
             .boxed()
     }
 
-    fn sync<'a>(&'a self, app: &'a App, _: Retries) -> Call<'a> {
+    fn sync<'a>(&'a self, app: &'a App) -> Call<'a> {
         async move {
             app.dgroups().session(self)?.caught_up(CALL_TIMEOUT).await;
             Ok(())
@@ -215,6 +240,10 @@ impl Backend for DgroupId {
             app.dgroups().remove(self, people)?.map(|seq| Outcome::in_stream(app, self, seq)).transpose()
         }
         .boxed()
+    }
+
+    fn leave<'a>(&'a self, app: &'a App) -> Call<'a> {
+        async move { Ok(app.dgroups().leave(self).await?) }.boxed()
     }
 
     fn check_forgettable(&self, _: &App) -> Result<(), Error> {

@@ -19,7 +19,7 @@ use crate::{
         direct::{self, Pair},
     },
     store::{
-        StoreError, conversations, intents,
+        StoreError, conversations, groups, intents,
         pages::{Direction, Range, Reader},
         unread,
     },
@@ -205,7 +205,23 @@ impl App {
     }
 
     fn head(&self, db: &Connection, id: &GroupId) -> Result<Option<Head>, StoreError> {
-        let Some(base) = Base::read(db, id)? else { return Ok(None) };
+        match self.intact_head(db, id) {
+            // It is listed, so that the user can leave and forget it.
+            Err(StoreError::Damaged { .. }) => Ok(Some(Head {
+                kind: groups::read_intact_record(db, id)?
+                    .map_or(GroupKind::Mls, |record| record.kind().into()),
+                status: GroupStatus::Member,
+                name: None,
+                is_unaccepted: self.invited_after(db, &id.into())?.is_some(),
+            })),
+            head => head,
+        }
+    }
+
+    fn intact_head(&self, db: &Connection, id: &GroupId) -> Result<Option<Head>, StoreError> {
+        let Some(base) = Base::read(db, id)?.filter(|base| !base.record.is_forgotten) else {
+            return Ok(None);
+        };
         let record = &base.record;
         let is_unaccepted = record.unconfirmed && self.0.settings.invitations != Invitations::Accept;
         let is_declined = is_unaccepted

@@ -58,6 +58,11 @@ impl Error {
         Error::new(ErrorReason::TooLarge, format!("{what} exceeds the limit of {limit} bytes; {remedy}"))
     }
 
+    /// Whether a call that only reads has found that a group's stored state cannot be loaded.
+    pub(super) fn is_damage(&self) -> bool {
+        matches!(self.reason, ErrorReason::StateDamaged | ErrorReason::Internal)
+    }
+
     pub(super) fn temporary(self, is_temporary: bool) -> Self {
         Error { is_temporary, ..self }
     }

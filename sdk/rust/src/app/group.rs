@@ -15,7 +15,6 @@ use super::{
 };
 use crate::{
     AnyGroupId, Notice,
-    client::Retries,
     store::{
         conversations::{self, Summary},
         timeline,
@@ -24,7 +23,7 @@ use crate::{
 };
 
 pub(super) const FIXED_MEMBERS: &str =
-    "gains no members, and cannot be left or deleted (it can get a successor, or be forgotten)";
+    "gains no members, and cannot be deleted (it can get a successor, or be left)";
 
 /// A handle of a group. Two handles of the same group of the same app are equal.
 #[derive(Clone)]
@@ -39,7 +38,8 @@ impl Group {
         &self.id
     }
 
-    /// What this client knows of the group. The cost grows with the number of members.
+    /// What this client knows of the group. The cost grows with the number of members. A group whose stored state is
+    /// [damaged](Group::problem) has no members.
     pub fn state(&self) -> Result<GroupState, Error> {
         let summary = self.summary()?;
         let mut state = GroupState {
@@ -68,7 +68,11 @@ impl Group {
             }
             _ => {
                 state.is_unaccepted = self.is_unaccepted();
-                self.backend().fill_state(&self.app, &mut state)?;
+                match self.backend().fill_state(&self.app, &mut state) {
+                    // The app has to list it, so that the user can leave and forget it.
+                    Err(error) if error.is_damage() => {}
+                    filled => filled?,
+                }
             }
         }
         state.name = state.name.or(summary.known_name);
@@ -179,9 +183,15 @@ impl Group {
     }
 
     /// Asks the other members to remove this person with all devices. The last member closes the group.
+    ///
+    /// It works in every state. If this client can never ask them, it leaves by itself. That is always so in a DiMLS group.
     pub async fn leave(&self) -> Result<(), Error> {
-        let client = self.app.client();
-        self.in_each_part(FIXED_MEMBERS, |id| async move { client.leave(&id).await }).await
+        let (parts, mut calls) = (self.open_parts()?, Vec::new());
+        // What is only an archive has been left.
+        for part in parts.iter().filter(|part| part.is_held() || !self.app.is_known(&part.id)) {
+            calls.push(part.changed_by(part.backend().leave(&self.app)));
+        }
+        futures::future::join_all(calls).await.into_iter().collect()
     }
 
     /// Deletes the group at the service, for all members. Its messages stay on this device until [`forget`](Group::forget).
@@ -201,7 +211,8 @@ impl Group {
         Ok(())
     }
 
-    /// Deletes the group and its messages from this device. An MLS or DeMLS group has to be left first.
+    /// Deletes the group and its messages from this device. A member that follows an MLS or DeMLS group has to call
+    /// [`leave`](Group::leave) first, but need not wait for its removal. A request to leave that is still stored is sent later.
     pub async fn forget(&self) -> Result<(), Error> {
         let (client, parts) = (self.app.client(), self.parts()?);
         self.backend().check_forgettable(&self.app)?;
@@ -236,7 +247,7 @@ impl Group {
         }
     }
 
-    /// The reason why this client cannot follow the group now: `STUCK`, or `NOT_FOLLOWED` in a DiMLS group.
+    /// The reason why this client cannot follow the group now: `STUCK`, `STATE_DAMAGED`, or `NOT_FOLLOWED` in a DiMLS group.
     pub fn problem(&self) -> Result<Option<Error>, Error> {
         self.backend().problem(&self.app)
     }
@@ -255,15 +266,10 @@ impl Group {
 
     /// Reads everything that the service had accepted before the call, and exchanges read positions with this person's other devices.
     pub async fn sync(&self) -> Result<(), Error> {
-        self.sync_by(Retries::Patient).await?;
-        self.app.finish_sync().await
-    }
-
-    pub(super) async fn sync_by(&self, retries: Retries) -> Result<(), Error> {
         for part in self.open_parts()? {
-            part.changing(part.backend().sync(&self.app, retries)).await?;
+            part.changing(part.backend().sync(&self.app)).await?;
         }
-        Ok(())
+        self.app.finish_sync().await
     }
 
     /// Creates a DiMLS group with these other devices, and announces it in this one.

@@ -121,6 +121,15 @@ impl Mapper {
             UpdateEvent::Transient(heard) => {
                 batch.events.push((Some(group.id.clone()), transient(&group.app, heard)))
             }
+            // The group has not changed.
+            UpdateEvent::Problem(error) => {
+                let error = Error::from(error.duplicate()).into();
+                batch.events.push((Some(group.id.clone()), EventKind::Problem { error }))
+            }
+            UpdateEvent::Left => {
+                self.invitations.remove(&group.id);
+                batch.push(group, EventKind::Left { reason: GroupStatus::Left, by: String::new() })
+            }
             UpdateEvent::OwnDimlsCommit
             | UpdateEvent::ChangeFailed(_)
             | UpdateEvent::Connection(_)

@@ -73,7 +73,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use futures::{StreamExt, stream};
+use futures::future::join_all;
 use group_log::{ClientId, GroupId, dimls::DgroupId, roles::Rights};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -104,14 +104,11 @@ pub use crate::model::muting::MUTED_FOREVER;
 pub use crate::transport::TokenSource;
 use crate::{
     AnyGroupId, Client, GroupSetup, Running,
-    client::{Retries, Scope},
+    client::Scope,
     dimls::{groups::Dgroups, remote::Remote},
-    limits::MAX_DEFERRED_INVITATIONS,
+    limits::{CALL_TIMEOUT, MAX_DEFERRED_INVITATIONS},
     store,
 };
-
-/// Groups that are read at the same time. Over HTTP/1.1 a browser has six connections, and the client's streams take two.
-const SYNCS_AT_ONCE: usize = 4;
 
 /// What happens when somebody adds this client to a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -277,7 +274,8 @@ impl App {
 
     /// All groups that this client knows, including invitations and groups that it has left.
     pub fn groups(&self) -> Result<Vec<Group>, Error> {
-        let logged = self.client().group_ids()?.into_iter().map(AnyGroupId::Logged);
+        let logged = self.client().group_ids()?.into_iter();
+        let logged = logged.filter(|id| !self.client().driver(id).is_forgotten()).map(AnyGroupId::Logged);
         let archived = self.client().with_store(|store| store::conversations::archived(store.db()))?;
         let all: BTreeSet<_> =
             logged.chain(self.dgroups().ids().into_iter().map(AnyGroupId::Dimls)).chain(archived).collect();
@@ -373,8 +371,10 @@ impl App {
         ))
     }
 
-    /// Processes the waiting invitations and reads all groups to their end, as an app does after a push notification. A group that fails does
-    /// not hold up the others.
+    /// Processes the waiting invitations and reads all groups to their end, as an app does after a push notification.
+    ///
+    /// A group that is broken or has no quorum is retried for a few seconds, and then emits [`EventKind::Problem`]. The call fails only
+    /// if the gateway is unreachable or rejects this client, or if the state cannot be written.
     pub async fn sync(&self) -> Result<(), Error> {
         let interruptions = self.client().interruptions();
         match Box::pin(self.sync_once()).await {
@@ -388,32 +388,17 @@ impl App {
 
     async fn sync_once(&self) -> Result<(), Error> {
         self.client().inbox().sync().await?;
-        let logged = self.client().group_ids()?;
-        let current = self.client().catch_up_together().await?;
-        let logged = logged.into_iter().filter(|id| !current.contains(id)).map(AnyGroupId::Logged);
-        let groups = logged.chain(self.dgroups().ids().into_iter().map(AnyGroupId::Dimls));
-        // Each is tried once before any is retried, or groups of an unreachable region would take all turns.
-        let first = self.sync_each(groups.collect(), Retries::Never).await;
-        let (again, ended): (Vec<_>, Vec<_>) =
-            first.into_iter().partition(|(_, synced)| synced.as_ref().is_err_and(|error| error.is_temporary));
-        let second = self.sync_each(again.into_iter().map(|(id, _)| id).collect(), Retries::Patient).await;
-        self.finish_sync().await?;
-        ended.into_iter().chain(second).try_for_each(|(_, synced)| synced)
+        let sessions = self.dgroups().sessions()?;
+        let dimls = Vec::from_iter(sessions.iter().map(|session| session.caught_up(CALL_TIMEOUT)));
+        for (group, error) in tokio::join!(self.client().sync_groups(), join_all(dimls)).0? {
+            self.client().report_problem(&group, error);
+        }
+        self.finish_sync().await
     }
 
     async fn finish_sync(&self) -> Result<(), Error> {
         self.client().account().exchange_now().await;
         Ok(self.client().timelines().expire().await?)
-    }
-
-    async fn sync_each(
-        &self,
-        ids: Vec<AnyGroupId>,
-        retries: Retries,
-    ) -> Vec<(AnyGroupId, Result<(), Error>)> {
-        let sync = |id: AnyGroupId| async move { (id.clone(), self.handle(id).sync_by(retries).await) };
-        let syncs: Vec<_> = ids.into_iter().map(sync).collect();
-        stream::iter(syncs).buffer_unordered(SYNCS_AT_ONCE).collect().await
     }
 
     /// Deletes the messages beyond [`Settings::kept_messages`] now. Otherwise this happens from time to time.
@@ -434,7 +419,10 @@ impl App {
     /// If the state cannot be read, the group counts as known, so that no app drops it.
     fn is_known(&self, id: &AnyGroupId) -> bool {
         let is_held = match id {
-            AnyGroupId::Logged(id) => !matches!(self.client().record(id), Err(crate::Error::UnknownGroup)),
+            AnyGroupId::Logged(id) => match self.client().record(id) {
+                Ok(record) => !record.is_forgotten,
+                Err(error) => !matches!(error, crate::Error::UnknownGroup),
+            },
             AnyGroupId::Dimls(id) => self.dgroups().has(id),
         };
         is_held

@@ -10,6 +10,7 @@ use crate::{
     Client, GrpcTransport, Identity, Options, PushSubscription, Randomness, Store,
     client::Retries,
     dimls::remote::Remote,
+    error::unless_damaged,
     runtime::{block, sleep, timeout},
 };
 
@@ -98,7 +99,8 @@ async fn read_once(options: &Connect, push: &str) -> Result<PushNotification, Er
 impl App {
     /// What one group has to show, and since when.
     fn notification_of(&self, id: &GroupId) -> Result<Option<(u64, PushNotification)>, Error> {
-        let (group, record) = (self.handle(id.into()), self.client().record(id)?);
+        let Some(record) = unless_damaged(self.client().record(id))? else { return Ok(None) };
+        let group = self.handle(id.into());
         let newest = self.newest_unread(&group.id)?;
         if newest.is_none() && !record.unconfirmed {
             return Ok(None);

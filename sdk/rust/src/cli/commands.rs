@@ -220,6 +220,7 @@ pub(super) async fn leave(session: &Session, group: &GroupArg) -> anyhow::Result
     session.change(Some(&group), group.leave()).await?;
     session.screen.say(match group.state()?.status {
         GroupStatus::Closed => "You were the only member, so the group is closed.",
+        GroupStatus::Left | GroupStatus::Removed => "You are out of the group.",
         _ => "The others were asked to let you go; `watch` until one of them has committed it.",
     });
     Ok(())

@@ -1,7 +1,7 @@
 //! Naming a group on this device, forgetting it, and deleting it for all members.
 
 use anyhow::ensure;
-use mls_client::app::Group;
+use mls_client::{AnyGroupId, app::Group};
 
 use super::{
     args::GroupArg,
@@ -25,14 +25,19 @@ pub(super) async fn forget(session: &Session, group: &GroupArg, anyway: bool) ->
         anyway || !is_dimls(&group),
         "you do not come back into a forgotten group of kind `dimls`: leave it with `dgroup delete`, or forget {called} with --anyway"
     );
-    if !anyway && !has_ended(group.state()?.status) {
+    // That fails for a member that follows the group and has not asked to leave.
+    let is_forgotten = !anyway
+        && matches!(group.id(), AnyGroupId::Logged(id) if session.app.client().forget_group(id).is_ok());
+    if !is_forgotten && !anyway && !has_ended(group.state()?.status) {
         session.reach().await?;
         ensure!(
             session.is_gone(&group).await || session.is_deleted(&group).await,
             "you are in the group {called}: `leave` it first, or forget it with --anyway"
         );
     }
-    group.abandon().await?;
+    if !is_forgotten {
+        group.abandon().await?;
+    }
     session.screen.say(format_args!("The group {called} and its messages are deleted here."));
     Ok(())
 }

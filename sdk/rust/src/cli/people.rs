@@ -199,10 +199,14 @@ pub(super) async fn invitations(session: &Session, wait: u64) -> anyhow::Result<
             app.join_reachable_groups().await?;
         }
     }
-    for group in app.invitations()? {
+    let invited = app.invitations()?;
+    if !invited.is_empty() {
         // The log has the group's name, and may have withdrawn the invitation.
-        if let Err(error) = group.sync().await {
-            screen.note(format_args!("* {} cannot be read now: {error}", show::called(&group)));
+        for (id, error) in app.client().sync_groups().await? {
+            let group = app.handle((&id).into());
+            if invited.contains(&group) {
+                screen.note(format_args!("* {} cannot be read now: {error}", show::called(&group)));
+            }
         }
     }
     let waiting = app.invitations()?;

@@ -1,6 +1,6 @@
 //! `status` and `dgroup status`. They inspect the protocol, so they use the client below the app layer.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::bail;
 use concordat_proto::log::v1::Reason;
@@ -42,27 +42,38 @@ pub(super) async fn status(session: &Session) -> anyhow::Result<()> {
         // New invitations are listed too.
         let _ = session.reporting(session.app.receive_invitations(WELCOME_WAIT)).await;
     }
-    let synced = match published {
-        Ok(Some(_)) => client.catch_up_together().await?,
-        _ => Default::default(),
-    };
-    for view in client.groups()? {
-        let group = session.app.handle((&view.group).into());
-        let current = match &published {
-            Ok(Some(_)) if !synced.contains(&view.group) => client.sync(&view.group).await,
-            _ => Ok(view.clone()),
-        };
-        let current = match current {
-            Ok(_) if published.is_ok() => {
-                // After a failure, a later command retries.
-                let _ = commands::invite_awaited(session, &group).await;
-                let _ = group.renew_old_keys().await;
-                client.group(&view.group)
+    let (mut troubles, mut is_current) = (BTreeMap::new(), published.is_ok());
+    if let Ok(Some(_)) = published {
+        match client.sync_groups().await {
+            Ok(failed) => troubles.extend(failed),
+            Err(error) => {
+                screen.say(format_args!("Showing the last known state: {error}"));
+                is_current = false;
             }
-            known => known,
+        }
+    }
+    for group in session.app.groups()? {
+        let AnyGroupId::Logged(id) = group.id() else { continue };
+        let trouble = troubles.remove(id);
+        if is_current && trouble.is_none() {
+            // After a failure, a later command retries.
+            let _ = commands::invite_awaited(session, &group).await;
+            let _ = group.renew_old_keys().await;
+        }
+        let view = match client.group(id) {
+            Ok(view) => view,
+            // It is only an archive.
+            Err(Error::UnknownGroup) => continue,
+            Err(error) => {
+                screen.say(format_args!(
+                    "\n{}\n  trouble   {error}; `leave` or `forget` the group",
+                    group.id()
+                ));
+                continue;
+            }
         };
         let name = group.local_name()?;
-        show_group(screen, current.as_ref().unwrap_or(&view), name.as_deref(), current.as_ref().err());
+        show_group(screen, &view, name.as_deref(), trouble.as_ref());
         if let Some(name) = client.shared_name(&view.group)? {
             screen.say(format_args!("  called    {name:?}"));
         }
@@ -95,7 +106,9 @@ pub(super) async fn status(session: &Session) -> anyhow::Result<()> {
     client.take_new_notices()?;
     for group in session.dgroups() {
         screen.say("");
-        dgroup(session, &group).await?;
+        if let Err(error) = dgroup(session, &group).await {
+            screen.say(format_args!("{}\n  trouble   {error:#}", group.id()));
+        }
     }
     Ok(())
 }

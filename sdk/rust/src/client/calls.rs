@@ -7,7 +7,7 @@ use group_log::{GroupId, roles::Role};
 
 use super::{Client, Context, GroupDriver, WaitingState, lock};
 use crate::{
-    error::Error,
+    error::{Error, unless_damaged},
     groups::common::work::Work,
     intents::{Action, Ended, Goal, Origin, Queue, State, StoredIntent},
     model::{Committed, RoleChange},
@@ -216,7 +216,8 @@ impl Client {
     pub fn waiting_changes(&self) -> Result<Vec<WaitingChange>, Error> {
         let mut waiting = Vec::new();
         for group in [None].into_iter().chain(self.group_ids()?.into_iter().map(Some)) {
-            let rows = self.with_store(|store| intents::read(store.db(), group.as_ref()))?;
+            let rows = self.with_store(|store| intents::read(store.db(), group.as_ref()));
+            let rows = if group.is_some() { unless_damaged(rows)?.unwrap_or_default() } else { rows? };
             let waits =
                 |row: &&StoredIntent| row.is_by_user() && (row.is_open() || row.state == State::Awaiting);
             waiting.extend(rows.iter().filter(waits).filter_map(|row| describe(group.as_ref(), row)));

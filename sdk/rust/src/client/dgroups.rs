@@ -2,11 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use group_log::ClientId;
 use tokio::sync::{broadcast, watch};
 
 use super::{
-    Client,
+    Client, Retries, Update, UpdateEvent,
     dimls::{Followed, Lease, problem_update},
     supervisor,
 };
@@ -19,7 +20,7 @@ use crate::{
         successor::announcement,
     },
     intents::Target,
-    model::CallError,
+    model::{AnyGroupId, CallError},
     runtime::timeout,
     store::outbox::Special,
 };
@@ -66,7 +67,31 @@ impl Dgroups {
     }
 
     pub(crate) fn follow_all(&self) -> Result<(), DgroupsError> {
-        self.ids().iter().try_for_each(|id| self.session(id).map(drop))
+        self.sessions().map(drop)
+    }
+
+    /// The sessions of all groups. One that cannot be opened is reported as the problem of its group.
+    pub(crate) fn sessions(&self) -> Result<Vec<Arc<Shared<Client>>>, DgroupsError> {
+        let mut all = Vec::new();
+        for id in self.ids() {
+            all.extend(self.unless_broken(id, self.session(&id))?);
+        }
+        Ok(all)
+    }
+
+    fn unless_broken<T>(
+        &self,
+        id: DgroupId,
+        opened: Result<T, DgroupsError>,
+    ) -> Result<Option<T>, DgroupsError> {
+        match opened {
+            Err(DgroupsError::Session(why)) if !matches!(&why, DimlsError::Records(of) if of.is_unwritable()) =>
+            {
+                self.0.client.publish(problem_update(id, &why));
+                Ok(None)
+            }
+            opened => opened.map(Some),
+        }
     }
 
     pub(crate) fn has(&self, id: &DgroupId) -> bool {
@@ -171,6 +196,23 @@ impl Dgroups {
         Ok(self.session(id)?.with(|session| session.update(self.0.client.now_ms()))?)
     }
 
+    /// Leaves a group at the gateways, and deletes all of it but its messages. Other members are not notified.
+    pub(crate) async fn leave(&self, id: &DgroupId) -> Result<(), DgroupsError> {
+        if !self.has(id) {
+            return Err(Error::UnknownGroup.into());
+        }
+        // A session that has failed sends nothing.
+        _ = self.flush(id, READERS_TIMEOUT).await;
+        let client = &self.0.client;
+        match client.context(Retries::Patient).retry(|| self.0.remote.delete(id).boxed()).await {
+            Err(error) if !error.is_final() => return Err(Error::from(error).into()),
+            _ => supervisor::stop(self.0.close(id).unwrap_or_default()).await,
+        }
+        client.with_store(|store| store.leave_dgroup(id)).map_err(Error::from)?;
+        client.publish(Update::of(Some(AnyGroupId::Dimls(*id)), UpdateEvent::Left));
+        Ok(())
+    }
+
     /// Deletes a group and its messages locally. Other members are not notified.
     pub async fn forget(&self, id: &DgroupId) -> Result<(), DgroupsError> {
         supervisor::stop(self.0.close(id).ok_or(Error::UnknownGroup)?).await;
@@ -242,14 +284,8 @@ impl Dgroups {
             }
         }
         for setup in &self.0.client.without_blocked(new).await? {
-            match self.begin(setup) {
-                Ok(id) => joined.push(id),
-                // Anybody can name this client in a group that it cannot use.
-                Err(DgroupsError::Session(why @ DimlsError::Setup(_))) => {
-                    self.0.client.publish(problem_update(setup.id(), &why))
-                }
-                Err(error) => return Err(error),
-            }
+            // Anybody can name this client in a group that it cannot use.
+            joined.extend(self.unless_broken(setup.id(), self.begin(setup))?);
         }
         // The others can add this client once its KeyPackage is at the gateway. After a timeout it is sent
         // later.

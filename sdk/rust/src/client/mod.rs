@@ -59,7 +59,7 @@ pub(crate) use self::{
 };
 pub use crate::model::Committed;
 use crate::{
-    error::Error,
+    error::{Error, unless_damaged},
     event::{Event, Reordered},
     groups::common::{identity::Identity, work::GroupView},
     limits::{BACKOFF_MAX, BACKOFF_MIN, MAX_COMMIT_ATTEMPTS, ONE_TIME_KEY_PACKAGES},
@@ -202,9 +202,10 @@ impl Client {
         self.inner.resources.tally.read()
     }
 
-    /// Returns all groups that this client knows, including those that it has left.
+    /// Returns all groups that this client knows, including those that it has left. One whose stored state is damaged is only
+    /// among the [ids](Client::group_ids).
     pub fn groups(&self) -> Result<Vec<GroupView>, Error> {
-        self.group_ids()?.iter().map(|id| self.group(id)).collect()
+        self.group_ids()?.iter().filter_map(|id| unless_damaged(self.group(id)).transpose()).collect()
     }
 
     /// Returns the ids of those groups, without loading any.
@@ -297,19 +298,10 @@ impl Client {
         self.inner.publisher.notice_count.subscribe()
     }
 
-    /// Forgets a group that this client has left, with its messages.
-    pub fn forget_group(&self, group: &GroupId) -> Result<(), Error> {
-        let record = self.driver(group).record()?;
-        if record.held_state().is_some() {
-            return Err(Error::Invalid("this client is a member of the group; leave it first".into()));
-        }
-        self.abandon_group(group)
-    }
-
     /// Forgets a group with its secrets and messages, even if this client is a member. Nobody is notified, so
     /// use it for a group whose servers are gone. Otherwise [`leave`](Client::leave) it first.
     pub fn abandon_group(&self, group: &GroupId) -> Result<(), Error> {
-        let seq = self.driver(group).record()?.seq;
+        let seq = unless_damaged(self.record(group))?.map_or(group::UNKNOWN_POSITION, |record| record.seq);
         self.context(Retries::Patient).transaction(|db| {
             store::account::note_forgotten(db, group, seq)?;
             Ok(groups::delete(db, group)?)

@@ -98,11 +98,13 @@ impl Context<'_> {
         let accepted = self.accepted(&groups, is_unaccepted).await;
         let current = self.current_groups(&accepted).await;
         let (mut has_read, mut failure) = (!current.is_empty(), None);
-        for group in accepted.iter().filter(|group| !current.contains(group)) {
+        for group in accepted.iter().filter(|group| !current.contains(group) && self.driver(group).follows())
+        {
             match self.driver(group).preview().await {
                 Ok(()) => has_read = true,
                 Err(error) if error.is_storage() => return Err(error),
-                Err(error) => failure = Some(error),
+                Err(error @ Error::Call(_)) if error.may_succeed_later() => failure = Some(error),
+                Err(error) => tracing::debug!(%error, "a group is skipped"),
             }
         }
         failure.filter(|_| !has_read).map_or(Ok(groups), Err)

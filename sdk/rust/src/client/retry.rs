@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::{Context, counters::Tally};
 use crate::{
     error::Error,
-    limits::{LOSS_PAUSE_MAX, STEPS_PER_ATTEMPT},
+    limits::{BRIEF_PATIENCE, LOSS_PAUSE_MAX, STEPS_PER_ATTEMPT},
     model::CallError,
     runtime::{Instant, yield_now},
     transport::Call,
@@ -19,6 +19,8 @@ use crate::{
 pub(crate) enum Retries {
     /// Until [`Options::patience`](super::Options::patience) is over.
     Patient,
+    /// For [`BRIEF_PATIENCE`] at most, in a call that other groups wait for.
+    Brief,
     /// The caller retries by itself, as a loop with a [`Budget`] does.
     Never,
 }
@@ -127,6 +129,7 @@ impl Context<'_> {
     pub(crate) fn patience(&self) -> Duration {
         match self.retries {
             Retries::Patient => self.options().patience,
+            Retries::Brief => self.options().patience.min(BRIEF_PATIENCE),
             Retries::Never => Duration::ZERO,
         }
     }

@@ -58,6 +58,12 @@ impl Supervisor {
         lock(&self.state).runs > 0
     }
 
+    /// Whether a task follows this group, or is about to.
+    pub(super) fn looks_after(&self, group: &GroupId) -> bool {
+        let state = lock(&self.state);
+        state.runs > 0 && !state.tasks.get(&Job::Logged(group.clone())).is_some_and(Task::is_finished)
+    }
+
     pub(super) fn note_change(&self, group: &GroupId) {
         let mut state = lock(&self.state);
         if state.runs > 0 {

@@ -18,7 +18,7 @@ use tonic::Code;
 use super::{Client, Context, Update, UpdateEvent, lock};
 use crate::{
     content::Content,
-    error::Error,
+    error::{Error, unless_damaged},
     limits::{BACKOFF_MAX, BACKOFF_MIN, EXPIRY_CHECK_INTERVAL, INDEX_DELAY, TIME_WAIT},
     model::{AnyGroupId, ConnectionState, MessageId, StoreError, timeline::service_time},
     runtime::{Instant, sleep, timeout},
@@ -173,9 +173,15 @@ impl Timelines<'_> {
                 self.client.announce(group, Scope::Timeline);
                 continue;
             }
-            let is_cancelled = match &group {
-                AnyGroupId::Logged(group) => self.driver(group).cancel(item)?,
-                AnyGroupId::Dimls(group) => self.client.cancel_in_dgroup(group, item)?,
+            let cancelled = match &group {
+                AnyGroupId::Logged(group) => self.driver(group).cancel(item),
+                AnyGroupId::Dimls(group) => self.client.cancel_in_dgroup(group, item),
+            };
+            let is_cancelled = match unless_damaged(cancelled)? {
+                Some(is_cancelled) => is_cancelled,
+                None => self.client.write_timeline(|db| {
+                    outbox::fail_all(db, &group).and_then(|()| outbox::discard(db, &group, item))
+                })?,
             };
             if is_cancelled {
                 self.client.write_timeline(timeline::count_erasure)?;

@@ -60,6 +60,10 @@ pub(crate) enum UpdateEvent {
     ChangeFailed(FailedChange),
     Connection(ConnectionState),
     Revoked(CallError),
+    /// Why a call has gone on without this group, or without telling its members.
+    Problem(Arc<crate::Error>),
+    /// This client has left the group, and has kept nothing but its messages.
+    Left,
 }
 
 impl UpdateEvent {

@@ -157,6 +157,21 @@ impl Error {
         }
     }
 
+    /// What is stored of a group cannot be loaded. The errors of MLS mean that only in an operation that does nothing but read.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Error::Store(StoreError::Damaged { .. }) | Error::Demls(_) | Error::Mls { .. })
+            && !self.is_storage()
+    }
+
+    /// The cause lies in this client's state file or credentials, so no group can have brought it about.
+    pub(crate) fn concerns_all_groups(&self) -> bool {
+        match self {
+            Error::Store(_) => !self.is_damage(),
+            Error::Call(call) => call.code == tonic::Code::Unauthenticated,
+            _ => self.is_storage(),
+        }
+    }
+
     /// The state file cannot be read or written, as on a full disk.
     pub(crate) fn is_storage(&self) -> bool {
         use crate::demls::{DemlsError, states::StoreError as States};
@@ -165,6 +180,14 @@ impl Error {
             Error::Demls(error) => matches!(**error, DemlsError::Store(States::Backend(_))),
             _ => false,
         }
+    }
+}
+
+/// For a list of all groups, which goes on without one that is [damaged](Error::is_damage).
+pub(crate) fn unless_damaged<T>(read: Result<T, impl Into<Error>>) -> Result<Option<T>, Error> {
+    match read.map_err(Into::into) {
+        Err(error) if error.is_damage() => Ok(None),
+        read => read.map(Some),
     }
 }
 
@@ -195,6 +218,8 @@ impl Error {
             Error::Protocol(text) => Error::Protocol(text.clone()),
             Error::NotMember(text) => Error::NotMember(text.clone()),
             Error::Leaving => Error::Leaving,
+            Error::Stuck { seq, reason } => Error::Stuck { seq: *seq, reason: reason.clone() },
+            Error::Store(StoreError::Damaged { what, detail }) => StoreError::damaged(what, detail).into(),
             Error::CannotRemoveSelf => Error::CannotRemoveSelf,
             Error::ForeignKeyPackage => Error::ForeignKeyPackage,
             &Error::IntentTooLarge { limit, got } => Error::IntentTooLarge { limit, got },

@@ -169,6 +169,9 @@ impl From<rusqlite::Error> for StoreError {
             Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt) => {
                 StoreError::damaged("SQLite cannot read it", error)
             }
+            _ if matches!(error, rusqlite::Error::InvalidColumnType(..)) => {
+                StoreError::damaged("a row", error)
+            }
             _ => StoreError::Sqlite(error),
         }
     }

@@ -115,7 +115,7 @@ pub(crate) fn is_state_over_limit(db: &Connection, group: &GroupId) -> Result<bo
     )?;
     let mut inviter_and_size = |group: &GroupId| -> Result<_, StoreError> {
         let size = query.query_row([group.as_bytes()], |row| row.get::<_, f64>(0))? as u64;
-        let record = if size > SMALL_STATE_BYTES { groups::read_record(db, group)? } else { None };
+        let record = if size > SMALL_STATE_BYTES { groups::read_intact_record(db, group)? } else { None };
         Ok(record.map(|record| (record.inviter.map(|inviter| person_of(&inviter.0).to_vec()), size)))
     };
     let Some((inviter, _)) = inviter_and_size(group)? else { return Ok(false) };
@@ -260,7 +260,7 @@ pub(crate) fn set_asks(db: &Connection, asks: bool) -> Result<(), StoreError> {
         for group in conversations::invitations(db)? {
             search::admit(db, &group)?;
             if let AnyGroupId::Logged(id) = &group
-                && let Some(mut record) = groups::read_record(db, id)?.filter(GroupRecord::is_dormant)
+                && let Some(mut record) = groups::read_intact_record(db, id)?.filter(GroupRecord::is_dormant)
             {
                 record.has_dropped_state = false;
                 groups::write_record(db, id, &record)?;

@@ -105,6 +105,17 @@ pub(crate) fn set_archived(
     Ok(())
 }
 
+/// This device has left a group and deleted its state. The timeline stays like that of an archive, and nothing more is sent.
+pub(crate) fn set_left(db: &Connection, group: &AnyGroupId, kind: u8) -> Result<(), StoreError> {
+    ensure(db, group)?;
+    db.execute(
+        "UPDATE conversations SET archived_kind = ?2, archived_name = coalesce(name, archived_name), pair = ?3 WHERE group_id = ?1",
+        params![group.key(), kind, Pair::Incomplete as u8],
+    )?;
+    super::outbox::fail_all(db, group)?;
+    timeline::count_erasure(db)
+}
+
 /// The groups that an archive was imported for.
 pub(crate) fn archived(db: &Connection) -> Result<Vec<AnyGroupId>, StoreError> {
     groups(db, "archived_kind IS NOT NULL", [])

@@ -91,6 +91,12 @@ impl Store {
 
 /// Forgets a group with everything that belongs to it.
 pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError> {
+    delete_state(db, group)?;
+    super::timeline::forget(db, &group.into())
+}
+
+/// Deletes all of a group but its timeline, without decoding anything.
+pub(crate) fn delete_state(db: &Connection, group: &GroupId) -> Result<(), StoreError> {
     let mut query = db.prepare("SELECT id FROM namespaces WHERE group_id = ?1")?;
     let ids: Vec<i64> = query.query_map([group.as_bytes()], |row| row.get(0))?.collect::<Result<_, _>>()?;
     ids.into_iter().try_for_each(|id| namespace::delete(db, NamespaceId(id)))?;
@@ -106,7 +112,6 @@ pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError>
     ] {
         db.execute(&format!("DELETE FROM {table} WHERE group_id = ?1"), [group.as_bytes()])?;
     }
-    super::timeline::forget(db, &group.into())?;
     super::known_keys::forget_group(db, group)
 }
 
@@ -125,6 +130,17 @@ pub(crate) fn read_record(db: &Connection, group: &GroupId) -> Result<Option<Gro
     let mut query = db.prepare_cached("SELECT record FROM groups WHERE group_id = ?1")?;
     let bytes: Option<Vec<u8>> = query.query_row([group.as_bytes()], |row| row.get(0)).optional()?;
     bytes.map(|bytes| records::decode(group, &bytes)).transpose()
+}
+
+/// Like [`read_record`], for work that goes on without a group whose record cannot be decoded.
+pub(crate) fn read_intact_record(
+    db: &Connection,
+    group: &GroupId,
+) -> Result<Option<GroupRecord>, StoreError> {
+    match read_record(db, group) {
+        Err(StoreError::Damaged { .. }) => Ok(None),
+        read => read,
+    }
 }
 
 /// Writes a group's record.

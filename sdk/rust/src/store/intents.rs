@@ -97,11 +97,11 @@ pub(crate) fn keep_failures(
 pub(crate) fn failures(db: &Connection) -> Result<Vec<(Option<GroupId>, Failure)>, StoreError> {
     let mut query = db.prepare_cached("SELECT group_id, failure FROM failed_intents ORDER BY number")?;
     let rows = query.query_map([], |row| Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, Vec<u8>>(1)?)))?;
-    rows.map(|row| {
-        let (group, failure) = row?;
-        Ok((GroupId::new(group).ok(), serde_json::from_slice(&failure).map_err(damaged)?))
-    })
-    .collect()
+    // One that cannot be decoded must not hide those of other groups.
+    let decode = |(group, failure): (Vec<u8>, Vec<u8>)| {
+        Some((GroupId::new(group).ok(), serde_json::from_slice(&failure).ok()?))
+    };
+    Ok(rows.filter_map(|row| row.map(decode).transpose()).collect::<Result<_, _>>()?)
 }
 
 /// Deletes the failures of one call.

@@ -215,11 +215,11 @@ impl Store {
         let rows = query.query_map([], |row| {
             Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, Uint>(1)?.0, row.get::<_, Vec<u8>>(2)?))
         })?;
-        rows.map(|row| {
-            let (group, seq, notice) = row?;
-            Ok((GroupId::new(group).map_err(|e| StoreError::damaged("group id", e))?, seq, decode(&notice)?))
-        })
-        .collect()
+        // One that cannot be decoded must not hide those of other groups.
+        let decode = |(group, seq, notice): (Vec<u8>, u64, Vec<u8>)| {
+            Some((GroupId::new(group).ok()?, seq, decode(&notice).ok()?))
+        };
+        Ok(rows.filter_map(|row| row.map(decode).transpose()).collect::<Result<_, _>>()?)
     }
 
     /// The notices of all groups that this has not returned before, oldest first.

@@ -245,22 +245,20 @@ impl Store {
 
 /// A group's outbox, oldest first.
 pub(crate) fn read(db: &Connection, group: &AnyGroupId) -> Result<Vec<OutboxItem>, StoreError> {
-    Ok(select(db, group, false)?.into_iter().map(|(item, _)| item).collect())
+    select(db, group, false)?.into_iter().map(|row| row.map(|(item, _)| item)).collect()
 }
 
-/// A group's outbox and its failed messages, oldest first.
+/// A group's outbox and its failed messages, oldest first. A row that cannot be decoded is left out, so that the history stays readable.
 pub(super) fn read_with_failed(
     db: &Connection,
     group: &AnyGroupId,
 ) -> Result<Vec<(OutboxItem, Option<Unsent>)>, StoreError> {
-    select(db, group, true)
+    Ok(select(db, group, true)?.into_iter().flatten().collect())
 }
 
-fn select(
-    db: &Connection,
-    group: &AnyGroupId,
-    with_failed: bool,
-) -> Result<Vec<(OutboxItem, Option<Unsent>)>, StoreError> {
+type Row = Result<(OutboxItem, Option<Unsent>), StoreError>;
+
+fn select(db: &Connection, group: &AnyGroupId, with_failed: bool) -> Result<Vec<Row>, StoreError> {
     let mut query = db.prepare_cached(
         "SELECT item, failure FROM outbox WHERE group_id = ?1 AND (?2 OR failure IS NULL) ORDER BY id",
     )?;
@@ -272,7 +270,8 @@ fn select(
             failure.as_deref().map(serde_json::from_str).transpose()?,
         ))
     };
-    rows.map(|row| decode(row?).map_err(|e: serde_json::Error| StoreError::damaged("outbox", e))).collect()
+    rows.map(|row| Ok(decode(row?).map_err(|e: serde_json::Error| StoreError::damaged("outbox", e))))
+        .collect()
 }
 
 /// Writes what differs between `old` and `new`.
@@ -357,6 +356,16 @@ fn discard_if_moot(rows: &Rows<'_>, group: &AnyGroupId, failed: &OutboxItem) -> 
     if target.is_some_and(|target| target.erased == Some(Erased::Deleted) && !target.is_void) {
         discard(rows.db, group, failed.id)?;
     }
+    Ok(())
+}
+
+/// Fails all that waits in a group that can send nothing any more, without decoding it.
+pub(crate) fn fail_all(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
+    let why = serde_json::to_string(&Unsent::NotMember).map_err(|e| StoreError::damaged("outbox", e))?;
+    db.execute(
+        "UPDATE outbox SET failure = ?2 WHERE group_id = ?1 AND failure IS NULL",
+        params![group.key(), why],
+    )?;
     Ok(())
 }
 

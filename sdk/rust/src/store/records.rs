@@ -109,6 +109,9 @@ pub struct GroupRecord {
     /// The user has declined the invitation, here or on another device. What arrives until the removal is deleted.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_declined: bool,
+    /// The user has forgotten the group before the request to leave was sent. Apps do not see it, and what arrives is deleted.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) is_forgotten: bool,
     /// The MLS state of the invitation was too large to keep. See [`GroupRecord::is_dormant`].
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) has_dropped_state: bool,
@@ -391,6 +394,7 @@ impl GroupRecord {
             proposals_refused_in: None,
             unconfirmed: false,
             is_declined: false,
+            is_forgotten: false,
             has_dropped_state: false,
             last_stay_end: 0,
             inviter: None,
@@ -488,6 +492,11 @@ impl GroupRecord {
             Status::Joining => self.pending.is_none(),
             Status::Waiting | Status::Left(_) | Status::Closed => false,
         }
+    }
+
+    /// Whether reading the log is not enough for this client to go on.
+    pub(crate) fn needs_way_back(&self) -> bool {
+        self.has_lost_its_place() || self.moves_to_new_leaf() || self.status == Status::Waiting
     }
 
     /// Whether this is an invitation without an MLS state. The client does not read the group, and joins by an external commit once the

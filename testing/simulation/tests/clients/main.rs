@@ -4,6 +4,7 @@
 
 mod backlogs;
 mod branches;
+mod broken_groups;
 mod catching_up;
 mod conversation;
 mod deferred;

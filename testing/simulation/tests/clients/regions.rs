@@ -293,10 +293,8 @@ fn far_groups_neither_delay_nor_reconnect_the_others() {
         bob.transport.faults().far.logs = groups.iter().map(GroupId::to_bytes).collect();
         let app = app(bob);
         ann.send(&near, "before the start").await.unwrap();
-        tokio::select! {
-            _ = app.sync() => unreachable!("the far groups are retried"),
-            () = soon(until("the near group is read", || texts(bob, &near).len() == 1)) => {}
-        }
+        soon(app.sync()).await.unwrap();
+        assert_eq!(texts(bob, &near).len(), 1);
 
         bob.transport.faults().change_delay = Duration::from_secs(3);
         bob.transport.listens.store(0, Relaxed);

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use concordat_proto::gateway::v1::{DeleteAccountRequest, GetAccountRequest, GetAccountResponse};
-use futures::{StreamExt, stream};
+use futures::FutureExt;
 use group_log::{ClientId, GroupId};
 
 use super::Account;
@@ -38,8 +38,8 @@ impl Client {
 
     /// Revokes another of this user's devices at every gateway, and removes it from the groups that it shares
     /// with this client. In its other groups, removal is left to the members, so call
-    /// [`join_own_groups`](Client::join_own_groups) first. A group that has no quorum removes it before this
-    /// client's next message.
+    /// [`join_own_groups`](Client::join_own_groups) first. A group that has no quorum or refuses the commit
+    /// removes it before this client's next message.
     pub async fn revoke_device(&self, device: &ClientId) -> Result<(), Error> {
         self.account().revoke_device(device).await
     }
@@ -80,10 +80,8 @@ impl Account<'_> {
         let mut groups = self.client.group_ids()?;
         groups.retain(|group| self.driver(group).follows());
         groups.sort_by_cached_key(|group| !self.may_branch(group));
-        // A group that fails or is slow must not leave the device in the others.
-        let removals: Vec<_> = groups.iter().map(|group| self.remove_revoked_from(group)).collect();
-        let removed: Vec<_> = stream::iter(removals).buffer_unordered(REMOVALS_AT_ONCE).collect().await;
-        removed.into_iter().collect()
+        let remove = |group, retries| self.remove_revoked_from(group, retries).boxed();
+        self.change_each(&groups, REMOVALS_AT_ONCE, remove).await.map(drop)
     }
 
     fn may_branch(&self, group: &GroupId) -> bool {
@@ -91,19 +89,13 @@ impl Account<'_> {
     }
 
     /// Succeeds if the group cannot commit now, because it removes the device before its next message.
-    async fn remove_revoked_from(&self, group: &GroupId) -> Result<(), Error> {
-        let mut removed = Ok(());
-        for retries in [Retries::Never, self.retries] {
-            removed = Box::pin(self.client.context(retries).driver(group).drive(Goal::NoRevoked)).await;
-            match &removed {
-                // A DeMLS group that has just lost its quorum commits on a branch within seconds.
-                Err(Error::Call(error)) if error.lacks_quorum() && self.may_branch(group) => removed = Ok(()),
-                Err(Error::Call(error)) if error.is_cut_off() || error.lacks_quorum() => return Ok(()),
-                Err(error) if error.is_temporary() => {}
-                _ => break,
-            }
+    async fn remove_revoked_from(&self, group: &GroupId, retries: Retries) -> Result<(), Error> {
+        // A DeMLS group that has just lost its quorum commits on a branch within seconds.
+        let tries_again = retries == Retries::Never && self.may_branch(group);
+        match self.client.context(retries).driver(group).drive(Goal::NoRevoked).await {
+            Err(Error::Call(error)) if (error.is_cut_off() || error.lacks_quorum()) && !tries_again => Ok(()),
+            removed => removed,
         }
-        removed
     }
 
     async fn delete_account(&self) -> Result<(), Error> {

@@ -7,7 +7,7 @@ use concordat_proto::{
     gateway::v1::{AnswerGroupRequest, ListGroupsOfDeviceRequest, ListOwnGroupsRequest, RenewDeviceRequest},
     log::v1::{OwnGroup, Participation},
 };
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 use group_log::{ClientId, GroupId, account::MAX_DEVICES};
 use tokio::sync::watch;
 use tonic::Code;
@@ -16,10 +16,11 @@ use super::Account;
 use crate::{
     client::{Client, Retries},
     error::Error,
+    intents::Goal,
     limits::{CREATOR_HEAD_START, OWN_GROUP_PAGES, OWN_GROUPS_INTERVAL, UPKEEP_INTERVAL},
     model::{AnyGroupId, MemberId},
     runtime::{sleep, timeout},
-    store::{GroupRecord, account, conversations},
+    store::{GroupRecord, Status, account, conversations},
 };
 
 /// The groups of a person, as far as the service has listed them.
@@ -221,14 +222,10 @@ impl Account<'_> {
         }
         let mut listed = self.own_groups(cells).await?;
         // The list leaves out deleted groups.
-        for (group, _) in
-            unanswered.iter().filter(|(group, of)| of.is_dormant() && !listed.groups.contains_key(group))
-        {
-            self.driver(group).check_dormant().await?;
-        }
-        for (group, own) in &listed.groups {
-            self.driver(group).follow_answer(own, unanswered.get(group)).await?;
-        }
+        let dormant = unanswered.iter().filter(|(_, of)| of.is_dormant()).map(|(group, _)| group);
+        let groups = Vec::from_iter(BTreeSet::from_iter(listed.groups.keys().chain(dormant).cloned()));
+        let follow = |group, retries| self.follow_listing(group, &listed, &unanswered, retries).boxed();
+        let followed = self.change_each(&groups, 1, follow).await.map(drop);
         for device in devices.iter().take(MAX_DEVICES + 1).filter(|_| asks_devices) {
             self.add_groups_of(&device.id, cells, &mut listed).await?;
         }
@@ -241,7 +238,21 @@ impl Account<'_> {
         {
             return Err(error);
         }
-        Ok((joined?, listed.missing_cells))
+        Ok((followed.and(joined)?, listed.missing_cells))
+    }
+
+    async fn follow_listing(
+        &self,
+        group: &GroupId,
+        listed: &Listed,
+        unanswered: &BTreeMap<GroupId, GroupRecord>,
+        retries: Retries,
+    ) -> Result<(), Error> {
+        let driver = self.client.context(retries).driver(group);
+        match listed.groups.get(group) {
+            Some(own) => driver.follow_answer(own, unanswered.get(group)).await,
+            None => driver.check_dormant().await,
+        }
     }
 
     /// The records of the groups whose invitations this device knows no answer to.
@@ -274,18 +285,27 @@ impl Account<'_> {
         while let Some(welcome) = welcomes.try_next().await? {
             GroupId::new(welcome.group_id).iter().for_each(|group| _ = listed.remove(group));
         }
-        let (mut joined, mut later) = (Vec::new(), Ok(()));
-        for (group, own) in listed {
-            let inviter =
-                Some(MemberId(own.unanswered_inviter.to_vec())).filter(|inviter| !inviter.0.is_empty());
-            match self.driver(&group).join_own_group(inviter).await {
-                Ok(true) => joined.push(group),
-                Ok(false) => {}
-                Err(error) if error.is_temporary() || error.is_storage() => later = Err(error),
-                Err(error) => tracing::debug!(%error, "a group of this person cannot be joined"),
-            }
+        let groups = Vec::from_iter(listed.keys().cloned());
+        let join = |group, retries| self.join_listed(group, &listed, retries).boxed();
+        let joined = self.change_each(&groups, 1, join).await?;
+        Ok(joined.into_iter().filter(|(_, is_new)| *is_new).map(|(group, _)| group.clone()).collect())
+    }
+
+    /// Returns false if this device has joined meanwhile.
+    async fn join_listed(
+        &self,
+        group: &GroupId,
+        listed: &BTreeMap<GroupId, OwnGroup>,
+        retries: Retries,
+    ) -> Result<bool, Error> {
+        let driver = self.client.context(retries).driver(group);
+        // The first attempt has stored its external commit.
+        if retries != Retries::Never && self.client.record(group).is_ok_and(|of| of.status == Status::Joining)
+        {
+            return driver.drive(Goal::Member).await.map(|()| true);
         }
-        later.map(|()| joined)
+        let inviter = listed.get(group).map(|own| MemberId(own.unanswered_inviter.to_vec()));
+        driver.join_own_group(inviter.filter(|inviter| !inviter.0.is_empty())).await
     }
 
     async fn own_groups(&self, cells: Cells) -> Result<Listed, Error> {

@@ -6,10 +6,10 @@ use group_log::{GroupId, person::person_of};
 use super::{GroupDriver, unseen_removal::Log};
 use crate::{
     client::{Client, Retries, Scope},
-    error::Error,
+    error::{Error, unless_damaged},
     intents::Action,
     model::{ExternalJoinReason, LeftReason, Roster},
-    store::{GroupRecord, Status, account, groups, timeline},
+    store::{GroupRecord, Status, account, groups, intents, timeline},
 };
 
 /// A group that this client was added to, and that the user has neither accepted nor declined.
@@ -30,7 +30,7 @@ impl Client {
     pub fn invitations(&self) -> Result<Vec<Invitation>, Error> {
         let mut waiting = Vec::new();
         for group in self.group_ids()? {
-            if self.driver(&group).awaits_answer()? {
+            if unless_damaged(self.driver(&group).awaits_answer())?.unwrap_or(false) {
                 let inviter = self.inviter(&group)?.unwrap_or_default();
                 waiting.push(Invitation { group, inviter });
             }
@@ -71,7 +71,10 @@ impl GroupDriver<'_> {
         Ok(record.unconfirmed
             && !record.is_declined
             && is_member
-            && !self.with(|work| Ok(work.is_leaving()))?)
+            && !self
+                .with_store(|store| intents::read(store.db(), Some(self.group)))?
+                .iter()
+                .any(|intent| intent.action == Action::Leave))
     }
 
     fn confirm_group(&self) -> Result<(), Error> {
@@ -110,6 +113,10 @@ impl GroupDriver<'_> {
     }
 
     async fn decline(&self) -> Result<(), Error> {
+        if self.damage()?.is_some() {
+            self.client.write_timeline(|db| timeline::forget_stay(db, &self.group.into()))?;
+            return self.keep_only_messages();
+        }
         // The answer is for this stay, even if the next one begins while the call waits.
         let record = self.record()?;
         // Before leaving, because the caller may not wait for the end.

@@ -10,7 +10,7 @@ use concordat_proto::log::v1::Reason;
 use group_log::StateId;
 use tokio::sync::OwnedMutexGuard;
 
-use super::{GroupDriver, commits::is_full};
+use super::{GroupDriver, commits::is_full, leave::is_dead_end};
 use crate::{
     client::{Retries, counters::Tally, retry::Budget},
     error::Error,
@@ -206,6 +206,11 @@ impl GroupDriver<'_> {
             (Err(error), step) if error.is_out_of_place() && step != Step::Resync => {
                 run.is_out_of_place = true;
                 Ok(Flow::Next)
+            }
+            (Err(error), Step::Resync)
+                if is_dead_end(&error) && self.with(|work| Ok(work.is_leaving()))? =>
+            {
+                self.leave_alone(error).map(|()| Flow::Progress)
             }
             (Err(error), Step::Prepare(_)) if error.is_temporary() && !run.is_directory_down => {
                 run.is_directory_down = true;

@@ -1,12 +1,11 @@
-//! The outbox: sending messages, and leaving.
+//! The outbox: sending messages.
 
-use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
+use concordat_proto::gateway::v1::submit_response::Outcome;
 use group_log::GroupId;
 
 use super::{
     GroupDriver,
     commits::{is_state_mismatch, wants_public_handshakes},
-    consent::is_on_branch,
     drive::{Flow, Run},
     gaps::is_gap,
     revoked::is_for_due_leaf,
@@ -15,7 +14,7 @@ use crate::{
     client::{Client, counters::Tally},
     error::Error,
     groups::demls,
-    intents::{Action, Goal, Log},
+    intents::{Goal, Log},
     limits::GAP_ATTEMPTS,
     store::{Durability, OutboxItem, Status, Store, outbox::Special},
 };
@@ -96,19 +95,6 @@ impl Client {
     pub async fn flush(&self, group: &GroupId) -> Result<(), Error> {
         self.driver(group).flush().await
     }
-
-    /// Leaves a group. The user's other devices are removed first.
-    ///
-    /// A member cannot commit its own removal, so this proposes the removal to the other members and returns
-    /// once the proposal is in the log. A running client repeats the proposal in each new epoch until it is
-    /// removed. The only member of a group closes the group instead, and so does the last of several members
-    /// who are all leaving.
-    ///
-    /// If the gateway does not respond in time, the request stays stored, and [`Client::resume`] or a running
-    /// client retries it.
-    pub async fn leave(&self, group: &GroupId) -> Result<(), Error> {
-        self.driver(group).leave().await
-    }
 }
 
 impl GroupDriver<'_> {
@@ -173,29 +159,6 @@ impl GroupDriver<'_> {
 
     pub(super) async fn flush(&self) -> Result<(), Error> {
         self.drive(Goal::Messages(None)).await
-    }
-
-    pub(super) async fn leave(&self) -> Result<(), Error> {
-        let was_member = self.record()?.takes_part();
-        let asked = self.ask_to_leave().await;
-        let is_denied =
-            matches!(&asked, Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied));
-        // A client that has been a member only on a branch can read nothing once it is removed there.
-        if is_denied && self.record().is_ok_and(|record| record.leaving && is_on_branch(&record)) {
-            return Ok(());
-        }
-        if was_member { self.unless_removed(asked).await } else { asked }
-    }
-
-    async fn ask_to_leave(&self) -> Result<(), Error> {
-        self.call(Action::Leave).await?;
-        if self.record()?.leaving {
-            self.flush().await?;
-            // The others may all be leaving too. Then the second run closes the group.
-            self.sync().await?;
-            self.flush().await?;
-        }
-        Ok(())
     }
 
     /// The step that tries once to upload a file of an item.

@@ -3,6 +3,7 @@
 //! The locks are taken in this order: `claiming`, the group's `lock`, the store, and then any of the short
 //! in-memory locks.
 
+mod all;
 mod commits;
 mod consent;
 mod create;
@@ -12,6 +13,7 @@ mod drive;
 mod follow;
 mod gaps;
 mod invite;
+mod leave;
 mod log_ends;
 mod messages;
 mod new_devices;
@@ -73,7 +75,7 @@ pub use self::{
     upkeep::KeyPolicy,
     verification::MemberKey,
 };
-pub(super) use self::{commits::is_full, prepare::named};
+pub(super) use self::{commits::is_full, leave::UNKNOWN_POSITION, prepare::named};
 
 /// The in-memory state of all groups of a client.
 pub(super) struct Groups {

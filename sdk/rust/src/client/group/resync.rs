@@ -61,12 +61,7 @@ impl GroupDriver<'_> {
             return self.check_dormant().await;
         }
         let is_out_of_place = !self.reads_on().await?;
-        let record = self.record()?;
-        if !is_out_of_place
-            && !record.has_lost_its_place()
-            && !record.moves_to_new_leaf()
-            && record.status != Status::Waiting
-        {
+        if !is_out_of_place && !self.record()?.needs_way_back() {
             return Ok(());
         }
         let mut run = self.new_run(Goal::Member)?;

@@ -28,6 +28,7 @@ impl GroupDriver<'_> {
             () = self.keep_driving() => {}
             () = self.rotate_keys() => {}
         }
+        self.finish_forgetting();
     }
 
     async fn follow(&self, handle: &ListenHandle) {
@@ -144,7 +145,7 @@ impl GroupDriver<'_> {
         }
     }
 
-    /// Runs the group's loop whenever there may be something to do. Never returns.
+    /// Runs the group's loop whenever there may be something to do, until the group is forgotten.
     async fn keep_driving(&self) {
         let (mut backoff, mut decisions) = (self.backoff(), self.decisions());
         let state = self.state();
@@ -152,11 +153,16 @@ impl GroupDriver<'_> {
             let changed = state.changed.notified();
             decisions.borrow_and_update();
             let is_at_rest = self.is_at_rest().unwrap_or(false);
-            match if is_at_rest { Ok(()) } else { Box::pin(self.drive_everything()).await } {
+            let driven = if is_at_rest { Ok(()) } else { Box::pin(self.drive_everything()).await };
+            if !is_at_rest {
+                self.finish_forgetting();
+            }
+            match driven {
                 Ok(()) => {
                     backoff.reset();
                     changed.await;
                 }
+                Err(Error::UnknownGroup) => return,
                 Err(error) => {
                     tracing::debug!(%error, "something is left to do in a group; trying again");
                     self.pause_unless_decided(&mut backoff, None, &mut decisions).await;

@@ -24,7 +24,7 @@ use group_log::GroupId;
 use tonic::Code;
 
 use self::{check_in::CheckIn, connection::Connection, welcome_queues::WelcomeQueues};
-use super::{Client, Context};
+use super::{Client, Context, Retries};
 use crate::{
     error::Error,
     limits::{
@@ -84,14 +84,15 @@ impl Client {
     /// Welcomes from a region that the gateway cannot reach stay in the inbox for a later call.
     pub async fn join_waiting(&self, quiet: Duration) -> Result<Vec<GroupId>, Error> {
         let inbox = self.inbox();
-        inbox.join_waiting(until_silent(inbox.watch_welcomes().await?, move || quiet)).await
+        inbox.join_waiting(until_silent(inbox.watch_welcomes().await?, move || quiet), false).await
     }
 }
 
 impl Inbox<'_> {
     /// Processes the pending Welcomes. A running client leaves them to its inbox stream, and only asks whether any are left.
     ///
-    /// Anybody can send Welcomes, so after [`WELCOME_LINGER`] this waits only for those that have already arrived.
+    /// Anybody can send Welcomes, so after [`WELCOME_LINGER`] this waits only for those that have already arrived. One that cannot be
+    /// processed now stays in the inbox, and is reported as the problem of its group.
     pub(crate) async fn sync(&self) -> Result<(), Error> {
         let deadline = Instant::now() + WELCOME_LINGER;
         let quiet = move || if Instant::now() < deadline { WELCOME_WAIT } else { Duration::ZERO };
@@ -101,7 +102,7 @@ impl Inbox<'_> {
         } else {
             until_silent(self.watch_welcomes().await?, quiet).take_until(sleep(WELCOME_BACKLOG_WAIT)).boxed()
         };
-        self.join_waiting(coming).await.map(drop)
+        self.join_waiting(coming, true).await.map(drop)
     }
 
     /// Returns when the inbox stream has had no Welcome for `quiet`, or has stalled.
@@ -124,16 +125,38 @@ impl Inbox<'_> {
         Arc::strong_count(&self.state.processing) > 1
     }
 
-    async fn join_waiting(&self, coming: CallStream<PendingWelcome>) -> Result<Vec<GroupId>, Error> {
-        let joined = self.process_waiting(coming).await?;
+    async fn join_waiting(
+        &self,
+        coming: CallStream<PendingWelcome>,
+        is_sync: bool,
+    ) -> Result<Vec<GroupId>, Error> {
+        let joined = self.process_waiting(coming, is_sync).await?;
         if !joined.is_empty() {
             self.key_packages().replenish_key_packages().await?;
         }
         Ok(joined)
     }
 
-    async fn process_waiting(&self, coming: CallStream<PendingWelcome>) -> Result<Vec<GroupId>, Error> {
-        let mut queues = WelcomeQueues::new(|welcome| self.process_welcome(welcome).boxed());
+    async fn process_in_sync(&self, welcome: PendingWelcome) -> Result<Option<GroupId>, Error> {
+        let group = GroupId::new(welcome.group_id.clone());
+        let processed = self.client.context(Retries::Brief).inbox().process_welcome(welcome).await;
+        if let (Ok(group), Err(error)) = (group, &processed)
+            && !error.concerns_all_groups()
+        {
+            self.client.report_problem(&group, error.duplicate());
+        }
+        processed
+    }
+
+    async fn process_waiting(
+        &self,
+        coming: CallStream<PendingWelcome>,
+        is_sync: bool,
+    ) -> Result<Vec<GroupId>, Error> {
+        let mut queues = WelcomeQueues::new(|welcome| match is_sync {
+            true => self.process_in_sync(welcome).boxed(),
+            false => self.process_welcome(welcome).boxed(),
+        });
         let mut read = queues.read(coming, |_| false).await;
         queues.drain_unless_stalled().await;
         for _ in 0..INBOX_READS {
@@ -151,6 +174,9 @@ impl Inbox<'_> {
         }
         match queues.failure {
             Some(Error::Call(error)) if error.lacks_quorum() && !queues.joined.is_empty() => {}
+            Some(error) if is_sync && !error.concerns_all_groups() => {
+                self.client.context(Retries::Never).reach().await?
+            }
             Some(error) => return Err(error),
             None => {}
         }

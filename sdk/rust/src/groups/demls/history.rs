@@ -124,7 +124,9 @@ impl BranchWork<'_> {
             first_entry: item.map(|_| made.first_entry()),
             accepted_ms,
         };
-        messages::write(self.db, &self.group, std::slice::from_ref(&new))?;
+        if !self.record.is_forgotten {
+            messages::write(self.db, &self.group, std::slice::from_ref(&new))?;
+        }
         let StoredMessage { sender, body, .. } = new.message;
         self.events.push(match item {
             Some(_) => EventKind::MessageSent { seq, place, epoch, body },

@@ -273,15 +273,32 @@ impl Store {
             return Ok(());
         }
         self.transaction(|tx| {
-            tx.execute("DELETE FROM dimls_records WHERE dgroup = ?1", [dgroup.0])?;
-            tx.execute(
-                "INSERT INTO dimls_records (dgroup, part, key, value) VALUES (?1, ?2, x'', x'')",
-                params![dgroup.0, FORGOTTEN],
-            )?;
+            delete_session(tx, dgroup)?;
             tx.execute("DELETE FROM group_names WHERE group_id = ?1", [dgroup.0])?;
             timeline::forget(tx, &AnyGroupId::Dimls(*dgroup))
         })
     }
+
+    /// Like [`forget_dgroup`](Self::forget_dgroup), but keeps the messages.
+    pub(crate) fn leave_dgroup(&mut self, dgroup: &DgroupId) -> Result<(), StoreError> {
+        self.transaction(|tx| {
+            delete_session(tx, dgroup)?;
+            crate::store::conversations::set_left(
+                tx,
+                &AnyGroupId::Dimls(*dgroup),
+                group_log::GroupKind::Dimls.tag(),
+            )
+        })?;
+        self.checkpoint_or_warn();
+        Ok(())
+    }
+}
+
+fn delete_session(tx: &Connection, dgroup: &DgroupId) -> Result<(), StoreError> {
+    tx.execute("DELETE FROM dimls_records WHERE dgroup = ?1", [dgroup.0])?;
+    let mark = "INSERT INTO dimls_records (dgroup, part, key, value) VALUES (?1, ?2, x'', x'')";
+    tx.execute(mark, params![dgroup.0, FORGOTTEN])?;
+    Ok(())
 }
 
 fn write(

@@ -81,6 +81,8 @@ pub(crate) struct Faults {
     pub(crate) lacks_directory: bool,
     /// `ListOwnGroups` is refused for good. Otherwise it is not implemented.
     pub(crate) refuses_own_groups: bool,
+    /// The calls that list the person's groups, revoke a device and delete the account reach the gateway.
+    pub(crate) has_accounts: bool,
     /// What lies in a region without a quorum.
     pub(crate) far: Far,
     /// How long `ChangeListen` takes.
@@ -96,6 +98,8 @@ pub(crate) struct Far {
     pub(crate) logs: Vec<Bytes>,
     /// Acknowledging the Welcomes of this shard.
     pub(crate) acks: Option<u32>,
+    /// `GetGroupInfo` of these groups fails with `GROUP_INFO_BEHIND` instead.
+    pub(crate) group_infos: Vec<Bytes>,
     /// The inbox seems to be empty.
     pub(crate) hides_welcomes: bool,
 }
@@ -248,6 +252,15 @@ impl FaultyTransport {
         self.call(if delay.is_zero() { call } else { sleep(delay).then(|()| call).boxed() })
     }
 
+    fn account_call<'a, T: Send + 'a>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
+        let has_accounts = self.faults().has_accounts;
+        if has_accounts {
+            self.call(call)
+        } else {
+            ready(Err(Status::unimplemented("no accounts").into())).boxed()
+        }
+    }
+
     fn delayed<'a, T: Send + 'static>(&self, call: Call<'a, CallStream<T>>) -> Call<'a, CallStream<T>> {
         match self.faults().stream_delay {
             Duration::ZERO => call,
@@ -310,6 +323,9 @@ impl Transport for FaultyTransport {
         call send_transient(pb::SendTransientRequest) -> pb::SendTransientResponse;
         device_call list_devices(pb::ListDevicesRequest) -> pb::ListDevicesResponse;
         device_call list_gone_members(pb::ListGoneMembersRequest) -> pb::ListGoneMembersResponse;
+        account_call list_groups_of_device(pb::ListGroupsOfDeviceRequest) -> pb::ListGroupsOfDeviceResponse;
+        account_call revoke_device(pb::RevokeDeviceRequest) -> pb::RevokeDeviceResponse;
+        account_call delete_account(pb::DeleteAccountRequest) -> pb::DeleteAccountResponse;
         new_call get_time(pb::GetTimeRequest) -> pb::GetTimeResponse;
         new_call claim_key_packages(pb::ClaimKeyPackagesRequest) -> pb::ClaimKeyPackagesResponse;
     }
@@ -329,7 +345,10 @@ impl Transport for FaultyTransport {
         }
     }
 
-    fn list_own_groups(&self, _: pb::ListOwnGroupsRequest) -> Call<'_, pb::ListOwnGroupsResponse> {
+    fn list_own_groups(&self, request: pb::ListOwnGroupsRequest) -> Call<'_, pb::ListOwnGroupsResponse> {
+        if self.faults().has_accounts {
+            return self.call(self.gateway().list_own_groups(request));
+        }
         let code =
             if self.faults().refuses_own_groups { Code::PermissionDenied } else { Code::Unimplemented };
         ready(Err(Status::new(code, "no list").into())).boxed()
@@ -415,6 +434,10 @@ impl Transport for FaultyTransport {
     }
 
     fn get_group_info(&self, group: Bytes) -> Call<'_, pb::GetGroupInfoResponse> {
+        if self.faults().far.group_infos.contains(&group) {
+            let behind = CallError::refused(Code::FailedPrecondition, Reason::GroupInfoBehind, "withheld");
+            return ready(Err(behind)).boxed();
+        }
         let forged = self.faults().group_info.clone();
         forged.map_or_else(
             || self.call(self.gateway().get_group_info(group)),
@@ -423,7 +446,8 @@ impl Transport for FaultyTransport {
     }
 
     fn get_public_state(&self, group: Bytes) -> Call<'_, pb::GetGroupInfoResponse> {
-        if self.faults().group_info.is_some() {
+        let is_withheld = self.faults().far.group_infos.contains(&group);
+        if is_withheld || self.faults().group_info.is_some() {
             return ready(Err(Status::unimplemented("only the forged GroupInfo").into())).boxed();
         }
         self.new_call(self.gateway().get_public_state(group))

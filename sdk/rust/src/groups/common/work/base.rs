@@ -234,11 +234,18 @@ impl Base {
         }
         if changed || !self.events.is_empty() || !self.admins.is_empty() {
             // A dormant invitation would miss the edits and deletions of its messages.
-            if (self.record.is_declined && self.record.unconfirmed) || self.record.is_dormant() {
+            if (self.record.is_declined && self.record.unconfirmed)
+                || self.record.is_dormant()
+                || self.record.is_forgotten
+            {
                 timeline::forget_stay(db, &group)?;
             }
             self.admins.into_iter().try_for_each(|(seq, devices)| admins::write(db, &group, seq, devices))?;
             timeline::catch_up(db, &group, self.record.seq)?;
+        }
+        if self.record.is_forgotten {
+            self.events.clear();
+            self.notices.clear();
         }
         let group = self.group;
         let events = self.events.into_iter().map(|kind| Event { group: group.clone(), kind }).collect();

@@ -190,6 +190,7 @@ impl Base {
             record.former_members.clone_from(&old.record.former_members);
             record.unconfirmed = old.record.unconfirmed;
             record.is_declined = old.record.is_declined && !old.record.has_ended();
+            record.is_forgotten = old.record.is_forgotten && !old.record.has_ended();
             record.last_stay_end = match old.record.status {
                 Status::Left(LeftReason::NeverJoined) => old.record.last_stay_end,
                 Status::Left(LeftReason::RemovedUnseen) => old.record.seq,

@@ -77,7 +77,9 @@ impl<'a> Work<'a> {
     /// Writes what has changed, and returns what the next operation can go on with once the transaction is committed.
     pub(crate) fn suspend(mut self, db: &Connection) -> Result<(Saved, Option<Open>), Error> {
         self.remember_keys(db)?;
-        self.remember_peer(db)?;
+        if !self.record.is_forgotten {
+            self.remember_peer(db)?;
+        }
         self.store_outline(db)?;
         if !self.record.has_admin_history {
             self.note_admins()?;
