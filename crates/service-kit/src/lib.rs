@@ -38,6 +38,8 @@ pub mod net;
 mod open_files;
 #[cfg(all(feature = "outbound", not(target_family = "wasm")))]
 pub mod outbound;
+#[cfg(not(target_family = "wasm"))]
+pub mod pacing;
 #[cfg(feature = "server")]
 pub mod program;
 #[cfg(not(target_family = "wasm"))]

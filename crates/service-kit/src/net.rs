@@ -33,8 +33,10 @@ use tokio::{
 use tonic::transport::{Uri, server::Connected};
 
 use crate::{
+    keepalive::Side,
     limits::{CONNECTION_AGE_SECONDS, FIRST_REQUEST_BYTES, FIRST_REQUEST_TIMEOUT},
     open_files::Headroom,
+    pacing::{Marking, Pacer},
     tcp::TcpNetwork,
     tls::{PeerIdentity, Revocation},
 };
@@ -73,6 +75,7 @@ pub struct Io {
     heard: Heard,
     /// A byte that was read ahead, and is read again first.
     unread: Option<u8>,
+    pacer: Option<Pacer>,
 }
 
 /// When the other side of a connection was heard last. Clones share it.
@@ -117,6 +120,7 @@ impl Io {
             headroom: Headroom::Clients,
             heard: Heard::default(),
             unread: None,
+            pacer: None,
         }
     }
 
@@ -148,6 +152,13 @@ impl Io {
     #[must_use]
     pub(crate) fn with_unread(self, byte: u8) -> Self {
         Self { unread: Some(byte), ..self }
+    }
+
+    /// Lets `pacer` measure this connection of HTTP/2, of which hyper has not read or written anything yet.
+    #[must_use]
+    pub(crate) fn paced_by(self, pacer: Pacer, side: Side) -> Self {
+        let stream = Marking::new(self.stream, pacer.clone(), side, usize::from(self.unread.is_some()));
+        Self { stream: Box::new(stream), pacer: Some(pacer), ..self }
     }
 
     /// How far the process was from its limit of open files when it accepted this connection.
@@ -245,6 +256,8 @@ pub struct PeerInfo {
     pub revocation: Revocation,
     /// When it was heard last.
     pub heard: Heard,
+    /// Paces responses on this connection, if its listener [allows that](crate::pacing::for_server).
+    pub pacer: Option<Pacer>,
 }
 
 impl Connected for Io {
@@ -256,6 +269,7 @@ impl Connected for Io {
             identity: self.identity.clone(),
             revocation: self.revocation.clone(),
             heard: self.heard.clone(),
+            pacer: self.pacer.clone(),
         }
     }
 }

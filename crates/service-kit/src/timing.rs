@@ -55,7 +55,7 @@ pub struct Timing {
     pub quorum_loss_probe: Duration,
     /// Between two pings of a peer.
     pub ping: Duration,
-    /// A replication stream that owes an answer for this long is torn down and opened again.
+    /// A replication stream that owes an answer, and carries nothing for this long, is torn down and opened again.
     pub append_progress: Duration,
     /// A vote, a hello or another short request to a peer.
     pub peer_request: Duration,

@@ -45,6 +45,7 @@ use self::{
 use crate::{
     limits::{GIVEN_UP_CALLS_MAX, GIVEN_UP_CALLS_TIME, TRANSPARENT_RETRIES_MAX},
     net::{Connector, SharedNetwork},
+    pacing::{self, Pacer, Progress},
 };
 
 /// A channel to one server. Clones share its connection.
@@ -52,6 +53,7 @@ use crate::{
 pub struct Channel {
     inner: transport::Channel,
     trouble: Trouble,
+    pacer: Option<Pacer>,
 }
 
 impl Channel {
@@ -64,7 +66,14 @@ impl Channel {
             .clone()
             .http2_max_concurrent_reset_streams(GIVEN_UP_CALLS_MAX)
             .http2_reset_stream_duration(GIVEN_UP_CALLS_TIME);
-        Self { inner: endpoint.connect_with_connector_lazy(Connector::new(watched)), trouble }
+        Self { inner: endpoint.connect_with_connector_lazy(Connector::new(watched)), trouble, pacer: None }
+    }
+
+    /// As [`Self::lazy`], for bulk data: requests are [paced](crate::pacing). A [`Progress`] in the extensions of a request follows it.
+    pub fn paced(endpoint: &Endpoint, network: SharedNetwork) -> Self {
+        let pacer = Pacer::default();
+        let network = pacing::for_client(network, pacer.clone());
+        Self { pacer: Some(pacer), ..Self::lazy(endpoint, network) }
     }
 }
 
@@ -85,13 +94,17 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (mut channel, trouble) = (self.inner.clone(), self.trouble.clone());
+        let (mut channel, trouble, pacer) = (self.inner.clone(), self.trouble.clone(), self.pacer.clone());
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let replay = Replay::of(body);
             let mut retries = 0;
             loop {
-                let attempt = Request::from_parts(head.clone(), Body::new(replay.attempt()));
+                let mut body = Body::new(replay.attempt());
+                if let Some(pacer) = &pacer {
+                    body = pacer.pace(body, head.extensions.get::<Progress>().cloned().unwrap_or_default());
+                }
+                let attempt = Request::from_parts(head.clone(), body);
                 let answer = match channel.ready().await {
                     Ok(channel) => channel.call(attempt).await,
                     Err(error) => Err(error),

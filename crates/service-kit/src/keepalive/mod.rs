@@ -3,7 +3,7 @@
 //! hyper pings only at a fixed interval, which is either short enough to notice a sleeping device or long enough to save its battery.
 //! [`KeepAlive`] sits below hyper, inserts PING frames between hyper's own, and hides their acknowledgements. It leaves HTTP/1.1 alone.
 
-mod frames;
+pub(crate) mod frames;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -23,17 +23,10 @@ use tokio::{
 
 pub use self::schedule::{ARRIVAL_MAX, IDLE_INTERVAL, Side};
 use self::{
-    frames::Frames,
+    frames::{ACK, Frames, PING, PREFACE_BYTES, TYPE_OFFSET, UNKNOWN_TYPE},
     schedule::{Action, Schedule},
 };
 use crate::net::{Incoming, Io, Network, SharedNetwork};
-
-const PREFACE_BYTES: usize = 24;
-const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0are you?";
-const ACK: &[u8] = b"\0\0\x08\x06\x01\0\0\0\0are you?";
-const TYPE_OFFSET: usize = 3;
-/// Receivers ignore frames of unknown types (RFC 9113 section 5.5).
-const UNKNOWN_TYPE: u8 = 0xf0;
 
 /// A connection that fails when its peer does not answer a ping.
 #[derive(Debug)]
