@@ -165,6 +165,9 @@ impl Plan {
         if !others.chain(self.moves.iter().map(|(_, to)| to.as_str())).any(|other| region_of(other) == region)
         {
             lines.push(format!("gateways with --region {region} can no longer create groups"));
+            lines.push(format!(
+                "attachments do not move: copy the stores of the gateways in {region} to another region before you delete them"
+            ));
         }
         lines.iter().map(|line| format!("  - {line}")).collect::<Vec<_>>().join("\n")
     }
@@ -331,6 +334,9 @@ mod tests {
             plan.describe(&catalogue, "eu/1")
                 .contains("shard 2 moves to main/1, and its groups leave the region eu")
         );
+        let warns = |plan: &Plan| plan.describe(&catalogue, "eu/1").contains("attachments do not move");
+        let all_leave = Plan { moves: vec![(2, "main/1".into())], lost: Vec::new() };
+        assert!(warns(&all_leave) && !warns(&plan));
     }
 
     #[test]
