@@ -52,6 +52,10 @@ pub(crate) const NODE_SUBMISSIONS: usize = 65_536;
 pub(crate) const NODE_BYTES: usize = 256 << 20;
 /// Commits for one epoch of one group that wait on this leader for the first of them to be decided.
 pub(crate) const WAITING_COMMITS_PER_GROUP: usize = 1_024;
+/// From this size on, a message that is submitted again while it is under way is not proposed again, ...
+pub(crate) const REPEAT_SHARED_BYTES: usize = 16 << 10;
+/// ... up to so many times.
+pub(crate) const REPEATS_PER_MESSAGE: usize = 1_024;
 /// Outcomes in one response of a submit stream.
 pub(crate) const OUTCOMES_PER_RESPONSE: usize = 1_024;
 /// Bytes of one response of a submit stream are kept near this: a superseded commit is answered with the winner.
@@ -201,12 +205,14 @@ pub(crate) const LOG_ENTRIES_KEPT: u64 = 100_000;
 pub(crate) const LOG_ENTRIES_HELD: u64 = 10_000_000;
 /// How often it is looked whether logs can be shortened.
 pub(crate) const PURGE_INTERVAL: Duration = Duration::from_millis(500);
-/// A snapshot transfer that makes no progress for this long is given up. Installing it must fit as well.
+/// A snapshot transfer that makes no progress for this long is given up.
 pub(crate) const SNAPSHOT_PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Snapshots that a node receives at a time.
 pub(crate) const SNAPSHOTS_RECEIVED: usize = 8;
 /// Parts of a snapshot that wait for the network.
-pub(crate) const SNAPSHOT_QUEUE: usize = 4;
+pub(crate) const SNAPSHOT_QUEUE: usize = 16;
+/// A replica that lacks entries and has got no further for this long has stalled.
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// The first pause before a peer is tried again; it doubles each time.
 pub(crate) const RECONNECT_MIN: Duration = Duration::from_millis(20);
 /// The longest pause before a peer is tried again.
@@ -289,7 +295,7 @@ pub(crate) const OLDER_GATEWAYS_NAMED: usize = 8;
 pub(crate) use service_kit::limits::NAME_BYTES;
 /// A membership change or a transfer of leadership that takes longer is reported as unfinished.
 pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Adding a learner takes as long as copying its data: longer than this is reported as unfinished.
+/// Adding a learner takes as long as copying its data. After this time it is reported as unfinished as soon as the copy stalls.
 pub(crate) const LEARNER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Between two rounds of asking to be admitted to a cluster.
 pub(crate) const ADMIT_RETRY: Duration = Duration::from_secs(1);
@@ -300,7 +306,7 @@ pub(crate) const TRANSFER_LAG: u64 = 1_000;
 /// How long a leader that is to hand over waits for the target to lack no more than that.
 pub(crate) const TRANSFER_CATCH_UP: Duration = Duration::from_secs(5);
 /// Parts of a backup that wait for the network.
-pub(crate) const BACKUP_QUEUE: usize = 4;
+pub(crate) const BACKUP_QUEUE: usize = 16;
 /// `admin backup` gives up on a node that sends nothing for so long.
 pub(crate) const BACKUP_RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node gives up on a receiver that takes nothing for so long. It may be syncing a large file.

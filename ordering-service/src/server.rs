@@ -15,6 +15,7 @@ use service_kit::{
     admin::{Readiness, ReadinessPart, serve as serve_admin},
     clock::ticker,
     net::{Incoming, SharedNetwork},
+    pacing,
     rng::Randomness,
     thin_line::{self, Split},
     tls::RoleKind,
@@ -25,7 +26,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, service::interceptor::InterceptedService, transport::Server as Grpc};
-use tower::util::MapRequestLayer;
+use tower::util::{MapRequestLayer, MapResponseLayer};
 
 use crate::{
     api::{
@@ -268,7 +269,9 @@ impl Running {
             .add_service(files.clone())
             .serve_with_incoming_shutdown(thin, end.clone().cancelled_owned());
         self.tasks.spawn(async move { log_end("sites", serving.await) });
+        let ordinary = pacing::for_server(ordinary);
         let router = grpc(&ordinary)
+            .layer(MapResponseLayer::new(pacing::pace_response))
             .layer(MapRequestLayer::new(prefix_first))
             .add_service(health)
             .add_service(InterceptedService::new(ordering, gateways))
@@ -433,6 +436,7 @@ impl Observed {
         node.metrics.node(CLOCK_AHEAD_SECONDS).set(node.clock.own_ahead_ms() as f64 / 1e3);
         for shard in node.shards.get().into_iter().flat_map(|shards| shards.iter()) {
             let raft = shard.metrics();
+            shard.stalls.observe(shard.id(), &raft, &node.peers);
             let applied = raft.last_applied.map_or(0, |id| id.index);
             let committed = raft.cluster_committed.map_or(0, |id| id.index);
             node.metrics.shard(APPLY_LAG, shard.id()).set(committed.saturating_sub(applied) as f64);

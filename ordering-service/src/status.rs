@@ -75,6 +75,12 @@ fn shard_status(node: &Node, shard: &Shard) -> ShardStatus {
         has_quorum: false,
         quorum_age_ms: u64::MAX,
         matched_index: replication.map(|(node, matched)| (*node, index(*matched))).collect(),
+        stalled_seconds: shard
+            .stalls
+            .stalled()
+            .into_iter()
+            .map(|(node, age)| (node, age.as_secs()))
+            .collect(),
         preferred_site: node.config.placing.preferred.get(&shard.id()).cloned().unwrap_or_default(),
         expected_commit: node.placement.outlook(shard.id()).map(|outlook| expected(node, &outlook)),
     }

@@ -261,7 +261,12 @@ impl Admin for AdminApi {
             let message = "this program is too old to back up a cluster with regions: upgrade it";
             return Err(ApiError::Precondition(message.into()).into());
         }
-        Ok(Response::new(backup::serve(self.node.clone())?))
+        let mut response = Response::new(backup::serve(self.node.clone())?);
+        let connection = request.extensions().get::<service_kit::net::PeerInfo>();
+        if let Some(pacer) = connection.and_then(|connection| connection.pacer.clone()) {
+            response.extensions_mut().insert(pacer);
+        }
+        Ok(response)
     }
 
     async fn record_backup(

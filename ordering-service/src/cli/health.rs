@@ -14,6 +14,7 @@ use super::{
     cells::{self, CellSummary},
     compare_logs,
     members::{Answers, statuses},
+    stalled::stalled_replicas,
 };
 use crate::types::DIRECTORY;
 
@@ -234,6 +235,10 @@ fn judge_shard(id: u32, statuses: &[&GetStatusResponse], problems: &mut Vec<Stri
     match leading {
         None => complain("no leader with a quorum: nothing can be ordered".into()),
         Some((leader, shard)) => {
+            for (node, problem) in stalled_replicas(shard, statuses) {
+                well.remove(&node);
+                complain(problem);
+            }
             for (node, matched) in shard.matched_index.iter().filter(|(node, _)| *node != leader) {
                 let missing = shard.last_log_index.saturating_sub(*matched);
                 if missing > BEHIND && well.remove(node) {
@@ -342,6 +347,20 @@ mod tests {
         for expected in ["3600 s behind", "600 MiB", "node 3 is 49900", "node 2 has 49993"] {
             assert!(all.contains(expected), "{expected} is not in\n{all}");
         }
+        assert_eq!(health.shards[0].may_lose, 0);
+    }
+
+    #[test]
+    fn a_replica_that_is_behind_is_a_problem_once_it_has_stalled() {
+        let behind = |answers: &mut Answers<GetStatusResponse>| {
+            status(answers, 1).shards[0].matched_index.insert(3, 49_999);
+        };
+        assert!(health(behind).healthy);
+        let health = health(|answers| {
+            behind(answers);
+            status(answers, 1).shards[0].stalled_seconds.insert(3, 12);
+        });
+        assert!(matches!(&health.problems[..], [only] if only.contains("no progress for 12 s")));
         assert_eq!(health.shards[0].may_lose, 0);
     }
 

@@ -19,6 +19,7 @@ mod recover;
 mod restore;
 mod serve;
 mod shrink;
+mod stalled;
 mod support;
 mod table;
 

@@ -132,7 +132,9 @@ async fn add_learner(shard: &Shard, learner: AddLearner, deadline: Instant) -> R
     loop {
         match lag(shard, node_id) {
             Some(lag) if lag <= learner.max_lag => return Ok(Answer::Done),
-            _ if Instant::now() > deadline => return Err(unfinished(what())),
+            _ if Instant::now() > deadline && shard.stalls.stalled().contains_key(&node_id) => {
+                return Err(unfinished(what()));
+            }
             _ if shard.metrics().replication.is_none() => return Ok(Answer::NotLeader),
             _ => sleep(limits::QUORUM_SAMPLE_INTERVAL).await,
         }
@@ -293,7 +295,11 @@ pub(crate) async fn administer(
                     let request =
                         AdministerRequest { hello: peer.hello(), shard, change: Some(change.clone()) };
                     let mut client = peer.fast();
-                    let left = deadline.saturating_duration_since(Instant::now());
+                    let left = match change {
+                        // The leader answers when the copy has ended or stalled. If it falls silent, the connection ends.
+                        Change::AddLearner(_) => Duration::MAX,
+                        _ => deadline.saturating_duration_since(Instant::now()),
+                    };
                     // A leader that died while it was asked is like one that never was: the change can be repeated.
                     match peer.ask(left, client.administer(request)).await {
                         Ok(response) => read(response, limit)?,

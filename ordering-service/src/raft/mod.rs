@@ -14,5 +14,6 @@ pub(crate) mod receipts;
 pub(crate) mod repeat;
 pub(crate) mod shard;
 pub(crate) mod shards;
+pub(crate) mod stalls;
 pub(crate) mod timing;
 pub(crate) mod wire;

@@ -2,7 +2,7 @@
 //!
 //! Sends a snapshot to a peer, on a connection of its own.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use concordat_proto::raft::{
     v1 as pb,
@@ -20,7 +20,7 @@ use openraft::{
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use service_kit::rng::Randomness;
+use service_kit::{pacing::Progress, rng::Randomness};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
@@ -119,7 +119,6 @@ impl PeerClient {
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-        limit: Duration,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let peer = self.peer()?;
         let request = pb::HeartbeatRequest {
@@ -127,6 +126,9 @@ impl PeerClient {
             shard: self.network.shard,
             append: Some(wire::append_out(request)),
         };
+        // Not openraft's limit, the heartbeat interval: an answer that waited in the queue of a busy link still renews the lease. A follower
+        // whose disk delays the answer gets the next heartbeat before it would start an election.
+        let limit = self.network.timing.lease() * 2 / 3;
         let answer = self.heartbeats.heartbeat(&peer, request, limit).await;
         let answer = answer.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
         wire::result_in(answer).map_err(|malformed| RPCError::Network(NetworkError::new(&malformed)))
@@ -166,15 +168,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        self.heartbeat(request, option.soft_ttl()).await
+        self.heartbeat(request).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<
         's,
         Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
@@ -185,14 +187,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         Box::pin(async move {
             if self.purpose == Purpose::Heartbeats {
                 let answers = match input.next().await {
-                    Some(request) => vec![self.heartbeat(request, option.hard_ttl()).await],
+                    Some(request) => vec![self.heartbeat(request).await],
                     None => Vec::new(),
                 };
                 return Ok(futures::stream::iter(answers).boxed());
             }
             let peer = self.peer()?;
+            let transfers = peer.transfers(self.network.shard);
             let lane =
-                peer.stream().open_lane(peer.clone(), self.network.shard, self.network.timing.peer_request);
+                transfers.entries.open_lane(peer, self.network.shard, self.network.timing.peer_request);
             let lane = lane.await.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
             let answers = lane.run(input, self.network.timing.append_progress);
             let this = &*self;
@@ -287,10 +290,14 @@ pub(crate) async fn send_snapshot(
     let (out, requests) = mpsc::channel(limits::SNAPSHOT_QUEUE);
     let head = SnapshotHead { hello: peer.hello(), shard, vote: Some(wire::vote_out(vote)) };
     let mut client = peer.snapshots();
-    let mut installing = Box::pin(client.install_snapshot(ReceiverStream::new(requests)));
+    // The pacer counts while the link limits the transfer, and the loop below while a disk does.
+    let sent = SentBytes(peer.transfers(shard).snapshot.clone());
+    let mut request = tonic::Request::new(ReceiverStream::new(requests));
+    request.extensions_mut().insert(sent.0.clone());
+    let mut installing = Box::pin(client.install_snapshot(request));
     let mut feeding = Box::pin(feed(out, head, snapshot.snapshot.chunks()));
     let mut fed = false;
-    // The stream's bounded queue makes feeding slow; the receiver answers when it has installed.
+    // The stream's bounded queue makes feeding as slow as the link.
     let mut deadline = Instant::now() + limits::SNAPSHOT_PROGRESS_TIMEOUT;
     loop {
         tokio::select! {
@@ -299,23 +306,36 @@ pub(crate) async fn send_snapshot(
                 return wire::vote_in(answer.vote.as_ref()).map_err(|malformed| peer.broken(malformed));
             }
             moved = feeding.next(), if !fed => match moved {
-                Some(Ok(())) => deadline = Instant::now() + limits::SNAPSHOT_PROGRESS_TIMEOUT,
+                Some(Ok(bytes)) => {
+                    sent.0.add(bytes);
+                    deadline = Instant::now() + limits::SNAPSHOT_PROGRESS_TIMEOUT;
+                }
                 Some(Err(error)) => return Err(peer.broken(error)),
                 None => fed = true,
             },
-            () = sleep_until(deadline) => {
+            // Installing takes as long as the snapshot is large. If the receiver falls silent meanwhile, the connection ends.
+            () = sleep_until(deadline), if !fed => {
                 return Err(peer.broken(format!("no progress within {:?}", limits::SNAPSHOT_PROGRESS_TIMEOUT)));
             }
         }
     }
 }
 
-/// Yields after each message that was handed to the connection.
+/// The progress of one attempt, which is reset however that ends.
+struct SentBytes(Progress);
+
+impl Drop for SentBytes {
+    fn drop(&mut self) {
+        self.0.reset();
+    }
+}
+
+/// Yields the size of each message that was handed to the connection.
 fn feed(
     out: mpsc::Sender<InstallSnapshotRequest>,
     head: SnapshotHead,
     chunks: SnapshotStream,
-) -> impl futures::Stream<Item = Result<(), String>> {
+) -> impl futures::Stream<Item = Result<usize, String>> {
     let head = futures::stream::once(async move { Ok(Request::Head(head)) });
     let parts = chunks.map(|chunk| chunk.map(|bytes| Request::Part(SnapshotPart { bytes })));
     let parts = parts.map(|part| part.map_err(|error| error.to_string()));
@@ -328,10 +348,11 @@ fn feed(
             // The head is no part.
             None => (Request::End(SnapshotEnd { parts: sent - 1 }), None),
         };
+        let bytes = request.encoded_len();
         // A closed queue means that the call has ended; its answer says why.
         if out.send(InstallSnapshotRequest { request: Some(request) }).await.is_err() {
             return None;
         }
-        Some((Ok(()), rest.map(|sent: u64| (out, messages, sent))))
+        Some((Ok(bytes), rest.map(|sent: u64| (out, messages, sent))))
     })
 }

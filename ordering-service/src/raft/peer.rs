@@ -1,4 +1,5 @@
 //! The connections to one other node: entries, short requests and snapshots each have their own, so that none waits for another.
+//! Entries and snapshots are [paced](service_kit::pacing), so that short requests do not wait behind them in the network either.
 
 use std::{
     collections::HashMap,
@@ -12,14 +13,14 @@ use std::{
 
 use concordat_proto::raft::v1::{DiskPosition, Hello, peers_client::PeersClient};
 use parking_lot::Mutex;
-use service_kit::{channel::Channel, net::SharedNetwork};
+use service_kit::{channel::Channel, net::SharedNetwork, pacing::Progress};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, transport::Endpoint};
 
 use super::{identity::Identity, peer_stream::PeerStream, repeat::Repeater};
 use crate::{
     limits,
-    types::{NodeId, NodeInfo},
+    types::{NodeId, NodeInfo, ShardId},
 };
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -34,6 +35,21 @@ pub enum PeerError {
     TimedOut { node_id: NodeId, address: String, limit: Duration },
 }
 
+/// What is being sent to one peer for one shard.
+#[derive(Default)]
+pub(super) struct Transfers {
+    pub(super) entries: PeerStream,
+    /// Grows while a snapshot is being sent.
+    pub(super) snapshot: Progress,
+}
+
+impl Transfers {
+    /// Grows while an attempt to send entries or a snapshot advances, and starts again with the next attempt.
+    pub(super) fn progress(&self) -> u64 {
+        self.entries.progress.bytes() + self.snapshot.bytes()
+    }
+}
+
 pub struct Peer {
     node_id: NodeId,
     info: NodeInfo,
@@ -41,7 +57,7 @@ pub struct Peer {
     fast: Channel,
     bulk: Channel,
     snapshots: Channel,
-    stream: PeerStream,
+    transfers: Mutex<HashMap<ShardId, Arc<Transfers>>>,
     pub(super) pings: Repeater,
     /// Its last answer to a ping said that it serves `Repeat`.
     takes_repeats: AtomicBool,
@@ -55,13 +71,14 @@ impl Peer {
         identity: Arc<Identity>,
         network: &SharedNetwork,
     ) -> Option<Self> {
+        let endpoint = endpoint(&info.peer_address)?;
         Some(Self {
             node_id,
             identity,
-            fast: channel(&info.peer_address, network)?,
-            bulk: channel(&info.peer_address, network)?,
-            snapshots: channel(&info.peer_address, network)?,
-            stream: PeerStream::default(),
+            fast: Channel::lazy(&endpoint, network.clone()),
+            bulk: Channel::paced(&endpoint, network.clone()),
+            snapshots: Channel::paced(&endpoint, network.clone()),
+            transfers: Mutex::default(),
             pings: Repeater::default(),
             takes_repeats: AtomicBool::new(false),
             info,
@@ -73,9 +90,8 @@ impl Peer {
         self.node_id
     }
 
-    /// The stream that carries the entries of all shards.
-    pub fn stream(&self) -> &PeerStream {
-        &self.stream
+    pub(super) fn transfers(&self, shard: ShardId) -> Arc<Transfers> {
+        self.transfers.lock().entry(shard).or_default().clone()
     }
 
     pub(super) fn takes_repeats(&self) -> bool {
@@ -157,6 +173,10 @@ impl Peer {
 
 /// A channel that connects when it is first used, and again whenever the connection broke. None if the address is none.
 pub(crate) fn channel(address: &str, network: &SharedNetwork) -> Option<Channel> {
+    Some(Channel::lazy(&endpoint(address)?, network.clone()))
+}
+
+fn endpoint(address: &str) -> Option<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()?
         .initial_stream_window_size(8 << 20)
@@ -164,7 +184,7 @@ pub(crate) fn channel(address: &str, network: &SharedNetwork) -> Option<Channel>
         .http2_keep_alive_interval(limits::KEEPALIVE_INTERVAL)
         .keep_alive_timeout(limits::KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
-    Some(Channel::lazy(&endpoint, network.clone()))
+    Some(endpoint)
 }
 
 /// A client whose messages are bounded.
@@ -209,6 +229,10 @@ impl Peers {
         let peer = Arc::new(peer);
         known.insert(node_id, peer.clone());
         Some(peer)
+    }
+
+    pub(super) fn known(&self, node_id: NodeId) -> Option<Arc<Peer>> {
+        self.known.lock().get(&node_id).cloned()
     }
 
     /// The same node at its newest address. openraft keeps its clients when a member's address changes.

@@ -1,4 +1,6 @@
-//! The sending side of replication: the shards' lanes, multiplexed over one stream per peer.
+//! The sending side of replication: one stream for each peer and shard, with a lane for each of openraft's sessions.
+//!
+//! A peer's streams share a connection and take turns on it, so the backlog of one shard does not hold up the others.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -13,12 +15,13 @@ use concordat_proto::raft::v1::{
     AppendResult, LaneAppend, LaneClose, ReplicateRequest, ReplicateResponse, replicate_request::Request,
     replicate_response::Response,
 };
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, future::ready};
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
+use service_kit::pacing::Progress;
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep_until},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -34,19 +37,24 @@ use crate::{
     types::ShardId,
 };
 
-/// The replication stream to one peer. Opened when a lane needs it, and again after it broke.
+/// The replication stream of one shard to one peer. Opened when a lane needs it, and again after it broke.
 #[derive(Default)]
-pub struct PeerStream {
+pub(super) struct PeerStream {
     link: tokio::sync::Mutex<Option<Arc<Link>>>,
+    /// Changes while requests wait for a link that carries bytes. Reset by each answer, and when a lane ends.
+    pub(super) progress: Progress,
 }
 
 /// One open stream.
 struct Link {
     out: mpsc::Sender<ReplicateRequest>,
-    /// Where the answers of each lane go. None once the stream broke.
-    lanes: Mutex<Option<HashMap<u64, mpsc::Sender<LaneEvent>>>>,
+    lanes: Arc<Lanes>,
     next_lane: AtomicU64,
+    progress: Progress,
 }
+
+/// Where the answers of each lane go. None once the stream broke.
+type Lanes = Mutex<Option<HashMap<u64, mpsc::Sender<LaneEvent>>>>;
 
 enum LaneEvent {
     Result(AppendResult),
@@ -65,7 +73,7 @@ impl PeerStream {
         if let Some(lane) = link.as_ref().and_then(|link| link.open_lane(&peer, shard)) {
             return Ok(lane);
         }
-        let fresh = Link::connect(&peer, limit).await?;
+        let fresh = Link::connect(&peer, self.progress.clone(), limit).await?;
         let lane =
             fresh.open_lane(&peer, shard).ok_or_else(|| peer.broken("the stream failed immediately"))?;
         *link = Some(fresh);
@@ -74,14 +82,18 @@ impl PeerStream {
 }
 
 impl Link {
-    async fn connect(peer: &Peer, limit: Duration) -> Result<Arc<Self>, PeerError> {
+    async fn connect(peer: &Peer, progress: Progress, limit: Duration) -> Result<Arc<Self>, PeerError> {
         let (out, requests) = mpsc::channel(limits::PEER_QUEUE);
         let hello = ReplicateRequest { request: peer.hello().map(Request::Hello) };
         out.try_send(hello).map_err(|_| peer.broken("the queue of a new stream is full"))?;
+        let lanes = Arc::new(Mutex::new(Some(HashMap::new())));
+        let open = lanes.clone();
+        let requests = ReceiverStream::new(requests).filter(move |request| ready(is_wanted(request, &open)));
+        let mut request = tonic::Request::new(requests);
+        request.extensions_mut().insert(progress.clone());
         let mut client = peer.bulk();
-        let answers = peer.ask(limit, client.replicate(ReceiverStream::new(requests))).await?;
-        let lanes = Mutex::new(Some(HashMap::new()));
-        let link = Arc::new(Self { out, lanes, next_lane: AtomicU64::new(1) });
+        let answers = peer.ask(limit, client.replicate(request)).await?;
+        let link = Arc::new(Self { out, lanes, next_lane: AtomicU64::new(1), progress });
         tokio::spawn(dispatch(link.clone(), answers, peer.node_id()));
         Ok(link)
     }
@@ -92,6 +104,16 @@ impl Link {
         let (events_in, events) = mpsc::channel(limits::LANE_REQUESTS + 1);
         self.lanes.lock().as_mut()?.insert(id, events_in);
         Some(Lane { id, shard, peer: peer.clone(), link: self.clone(), events })
+    }
+}
+
+/// The entries of a lane that has ended would only delay those of the next one.
+fn is_wanted(request: &ReplicateRequest, lanes: &Lanes) -> bool {
+    match &request.request {
+        Some(Request::Append(append)) => {
+            lanes.lock().as_ref().is_some_and(|open| open.contains_key(&append.lane))
+        }
+        _ => true,
     }
 }
 
@@ -146,6 +168,7 @@ impl Drop for Lane {
         if let Some(lanes) = self.link.lanes.lock().as_mut() {
             lanes.remove(&self.id);
         }
+        self.link.progress.reset();
         let close = Request::Close(LaneClose { lane: self.id });
         // With a full queue the receiver keeps an idle lane until the stream ends; its number of lanes is bounded.
         let _ = self.link.out.try_send(ReplicateRequest { request: Some(close) });
@@ -162,6 +185,8 @@ struct Session<S> {
     bytes_under_way: usize,
     progress_limit: Duration,
     deadline: Instant,
+    /// The progress of the link when `deadline` was set.
+    carried: u64,
     /// Up to where the log was sent. None before the first request.
     sent: Option<Option<LogId>>,
     /// A notice of what was committed, which waits for entries to go with, and until when.
@@ -172,7 +197,7 @@ struct Session<S> {
 
 impl Lane {
     /// Sends all of `input`, a bounded part of it ahead of the answers, and returns the answers in order. Ends with an error
-    /// when an answer is owed for longer than `progress_limit`.
+    /// when an answer is owed, and for `progress_limit` none has come and the link has carried nothing towards one.
     pub(crate) fn run<S>(
         self,
         input: S,
@@ -189,6 +214,7 @@ impl Lane {
             bytes_under_way: 0,
             progress_limit,
             deadline: Instant::now() + progress_limit,
+            carried: 0,
             sent: None,
             notice: None,
             notice_delay: NoticeDelay::default(),
@@ -219,7 +245,7 @@ where
                 event = self.lane.events.recv(), if !self.under_way.is_empty() => return Some(self.answered(event)),
                 request = self.input.next(), if may_send && !self.input_ended => self.take(request).await,
                 () = sleep_until(notice_at), if may_send && self.notice.is_some() => self.send_notice().await,
-                () = sleep_until(self.deadline), if !self.under_way.is_empty() => Err(self.stuck()),
+                () = sleep_until(self.deadline), if !self.under_way.is_empty() => self.check_progress(),
             };
             if let Err(error) = sent {
                 return Some(Err(error));
@@ -259,7 +285,8 @@ where
         match event {
             Some(LaneEvent::Result(result)) => {
                 self.bytes_under_way -= self.under_way.pop_front().unwrap_or(0);
-                self.deadline = Instant::now() + self.progress_limit;
+                self.lane.link.progress.reset();
+                self.extend_deadline();
                 wire::result_in(result).map_err(|malformed| self.lane.peer.broken(malformed))
             }
             Some(LaneEvent::Failed(message)) => Err(self.lane.peer.broken(message)),
@@ -272,21 +299,35 @@ where
         let append = wire::append_out(request);
         let bytes = prost::Message::encoded_len(&append);
         let request = LaneAppend { lane: self.lane.id, shard: self.lane.shard, append: Some(append) };
-        let sending = self.lane.link.out.send(ReplicateRequest { request: Some(Request::Append(request)) });
-        match timeout(self.progress_limit, sending).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(self.lane.peer.broken("the replication stream ended")),
-            Err(_) => return Err(self.stuck()),
-        }
         if self.under_way.is_empty() {
-            self.deadline = Instant::now() + self.progress_limit;
+            self.extend_deadline();
         }
+        let link = self.lane.link.clone();
+        let room = loop {
+            tokio::select! {
+                biased;
+                room = link.out.reserve() => break room,
+                () = sleep_until(self.deadline) => self.check_progress()?,
+            }
+        };
+        let room = room.map_err(|_| self.lane.peer.broken("the replication stream ended"))?;
+        room.send(ReplicateRequest { request: Some(Request::Append(request)) });
         self.under_way.push_back(bytes);
         self.bytes_under_way += bytes;
         Ok(())
     }
 
-    fn stuck(&self) -> PeerError {
-        self.lane.peer.broken(format!("no progress within {:?}", self.progress_limit))
+    fn extend_deadline(&mut self) {
+        (self.deadline, self.carried) =
+            (Instant::now() + self.progress_limit, self.lane.link.progress.bytes());
+    }
+
+    /// The deadline has passed without an answer.
+    fn check_progress(&mut self) -> Result<(), PeerError> {
+        if self.lane.link.progress.bytes() == self.carried {
+            return Err(self.lane.peer.broken(format!("no progress within {:?}", self.progress_limit)));
+        }
+        self.extend_deadline();
+        Ok(())
     }
 }

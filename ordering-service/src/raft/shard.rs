@@ -21,7 +21,7 @@ use openraft::{
 };
 use tokio::time::Instant;
 
-use super::{candidacy::Candidacy, compaction::Compaction, wire};
+use super::{candidacy::Candidacy, compaction::Compaction, stalls::Stalls, wire};
 use crate::{
     storage::{
         ShardReader, Snapshot, StateMachine,
@@ -63,6 +63,7 @@ pub struct Shard {
     pub(crate) feature_level: AtomicU32,
     /// The log holds deleted messages up to this index; 0 for none.
     erase_upto: AtomicU64,
+    pub(crate) stalls: Stalls,
 }
 
 /// What a node knows about who leads a shard.
@@ -108,6 +109,7 @@ impl Shard {
             is_closed: AtomicBool::new(false),
             feature_level,
             erase_upto: AtomicU64::new(0),
+            stalls: Stalls::default(),
         }
     }
 

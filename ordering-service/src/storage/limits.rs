@@ -82,8 +82,9 @@ pub(crate) const REWRITE_BLOCK_BYTES: usize = 1024 * 1024;
 /// So many dropped rows between two that are kept are remembered as holes; more divide the run of rows.
 pub(crate) const HOLES_IN_A_ROW: u64 = 1024;
 
-/// Entries that one replication request carries at most, in bytes (one entry may be larger).
-pub(crate) const REPLICATION_READ_BYTES: usize = 4 * 1024 * 1024;
+/// Entries that one replication request carries at most, in bytes (one entry may be larger). A connection that breaks loses the request
+/// that it has carried in part, so this takes only seconds on a slow link.
+pub(crate) const REPLICATION_READ_BYTES: usize = 256 * 1024;
 
 /// Entries that are read from the log at once for applying.
 pub(crate) const APPLY_READ_ENTRIES: u64 = 512;
@@ -176,8 +177,11 @@ pub(crate) const FREE_SPACE_CHECK_MS: u64 = 200;
 /// How far the file that remembers what was synced may lag behind on the disk itself, in milliseconds.
 pub(crate) const SYNCED_MARK_INTERVAL_MS: u64 = 1000;
 
-/// One chunk of a snapshot on the wire, in bytes (one row may be larger).
+/// One chunk of a snapshot that is read at once, in bytes (one row may be larger).
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
+
+/// One part of a chunk on the wire, in bytes. Receivers take a part that does not arrive in time for silence, so it must be small.
+pub(crate) const SNAPSHOT_PART_BYTES: usize = 64 * 1024;
 
 /// Chunks of a snapshot that are read ahead of the network.
 pub(crate) const SNAPSHOT_CHUNKS_AHEAD: usize = 4;

@@ -17,6 +17,7 @@ pub mod plan;
 pub mod policies;
 pub mod regions;
 pub mod rules;
+pub mod slow_links;
 pub mod story;
 pub mod unordered;
 pub mod voyage;

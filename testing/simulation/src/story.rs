@@ -23,6 +23,7 @@ use crate::{
     policies::Policies,
     regions,
     rules::{Rules, is_stable, watch},
+    slow_links,
     unordered::Unordered,
     voyage::{self, Kind},
     wire::{LOCAL, Way, Wire},
@@ -124,6 +125,7 @@ pub fn run(story: Story) -> anyhow::Result<String> {
             Ok(match story.voyage {
                 Some(kind) => Box::pin(voyage::run(story.seed, kind, &story.without)).await?.to_string(),
                 None if story.has_regions => Box::pin(regions::run(story.seed)).await?.to_string(),
+                None if story.case == Some(Case::SlowLinks) => Box::pin(slow_links::run(story.seed)).await?,
                 None => tell(story).await?.to_string(),
             })
         })

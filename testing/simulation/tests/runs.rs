@@ -79,6 +79,11 @@ fn a_node_that_reads_a_snapshot_slowly_catches_up() {
 }
 
 #[test]
+fn bulk_data_crosses_a_slow_link_once_and_costs_no_quorum() {
+    holds("slow-links");
+}
+
+#[test]
 fn delayed_answers_confirm_no_read_at_a_deposed_leader() {
     holds("delayed-answers");
 }

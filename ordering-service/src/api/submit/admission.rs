@@ -29,6 +29,7 @@ use super::{
     Caller,
     commit_queue::{CommitQueue, Entered, Epoch, Waiting},
     outbox::{Answers, NodeLoad, NotTaken, Outbox},
+    repeats::Repeats,
     staging::Staging,
 };
 use crate::{
@@ -51,6 +52,7 @@ pub(crate) struct Admission {
     node: Arc<Node>,
     load: Arc<NodeLoad>,
     commits: Arc<CommitQueue>,
+    repeats: Arc<Repeats>,
     pub(crate) staging: Staging,
     /// By shard, from its first submission on.
     proposals: [OnceLock<Arc<Proposals>>; limits::DATA_SHARDS as usize + 1],
@@ -67,6 +69,7 @@ impl Admission {
             node,
             load: Arc::default(),
             commits,
+            repeats: Arc::default(),
             staging: Staging::default(),
             proposals: std::array::from_fn(|_| OnceLock::new()),
         });
@@ -202,7 +205,7 @@ impl Admission {
         }
         let outcome = match look {
             Look::Propose(_) => {
-                let sink = submission.outbox.clone();
+                let Some(sink) = self.repeats.enter(&submission) else { return };
                 return self.admit(submission, sink, admitted);
             }
             Look::Competes(_, epoch) => match self.commits.enter(epoch, submission) {

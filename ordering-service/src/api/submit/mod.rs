@@ -3,6 +3,7 @@
 mod admission;
 mod commit_queue;
 mod outbox;
+mod repeats;
 mod staging;
 
 use std::{pin::pin, sync::Arc};

@@ -3,7 +3,7 @@
 use std::{
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     thread,
 };
 
@@ -16,7 +16,7 @@ use super::frames::FrameWriter;
 use crate::storage::{
     database::payload_key,
     error::StorageError,
-    limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_AHEAD},
+    limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_AHEAD, SNAPSHOT_PART_BYTES},
     log::codec::{encode_entry, encode_position},
     metrics,
     state::{
@@ -29,14 +29,22 @@ use crate::storage::{
 
 type Chunk = Result<Bytes, StorageError>;
 
-/// The chunks of a snapshot, in order. An error ends it. Dropping it ends the reading.
-pub struct SnapshotStream(mpsc::Receiver<Chunk>);
+/// The bytes of a snapshot, in small parts. An error ends it. Dropping it ends the reading.
+pub struct SnapshotStream {
+    chunks: mpsc::Receiver<Chunk>,
+    rest: Bytes,
+}
 
 impl Stream for SnapshotStream {
     type Item = Chunk;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Chunk>> {
-        self.0.poll_recv(context)
+        if self.rest.is_empty() {
+            let Some(chunk) = ready!(self.chunks.poll_recv(context)?) else { return Poll::Ready(None) };
+            self.rest = chunk;
+        }
+        let length = self.rest.len().min(SNAPSHOT_PART_BYTES);
+        Poll::Ready(Some(Ok(self.rest.split_to(length))))
     }
 }
 
@@ -61,14 +69,14 @@ pub(super) fn stream(state: Arc<ShardState>, keep: Arc<dyn Send + Sync>) -> Snap
         let what = "starting to read a snapshot".into();
         let _ = report.try_send(Err(StorageError::Io { what, detail: error.to_string() }));
     }
-    SnapshotStream(receiver)
+    SnapshotStream { chunks: receiver, rest: Bytes::new() }
 }
 
 /// A stream that only says why there is none.
 pub(super) fn failed(error: StorageError) -> SnapshotStream {
     let (chunks, receiver) = mpsc::channel(1);
     let _ = chunks.try_send(Err(error));
-    SnapshotStream(receiver)
+    SnapshotStream { chunks: receiver, rest: Bytes::new() }
 }
 
 fn read(state: &ShardState, chunks: &mpsc::Sender<Chunk>) -> Result<(), StorageError> {

@@ -62,6 +62,8 @@ pub(super) struct Line {
     site: BTreeSet<Party>,
     quality: Quality,
     is_up: bool,
+    /// Segments leave in the order in which they were written, whatever their connection.
+    has_one_queue: bool,
     transmitters: [Transmitter; 2],
 }
 
@@ -79,9 +81,22 @@ impl Wire {
     /// From now on these parties reach other servers only over one line. Clients reach all as before.
     pub fn add_line(&self, site: BTreeSet<Party>, quality: Quality) -> LineId {
         self.change(|state| {
-            state.lines.push(Line { site, quality, is_up: true, transmitters: Default::default() });
+            state.lines.push(Line {
+                site,
+                quality,
+                is_up: true,
+                has_one_queue: false,
+                transmitters: Default::default(),
+            });
             LineId(state.lines.len() - 1)
         })
+    }
+
+    /// Like [`add_line`](Self::add_line), but connections do not take turns: each waits behind all that the others have written.
+    pub fn add_line_with_one_queue(&self, site: BTreeSet<Party>, quality: Quality) -> LineId {
+        let id = self.add_line(site, quality);
+        self.change(|state| state.lines[id.0].has_one_queue = true);
+        id
     }
 
     /// Takes a line down or brings it back. Nobody is notified, and no connection breaks.
@@ -162,8 +177,9 @@ impl State {
     pub(super) fn enqueue(&mut self, direction: Direction, id: u64, packet: Packet) {
         let Some(pipe) = self.pipes.get_mut(&id) else { return };
         pipe.unsent.push_back(packet);
+        let has_one_queue = self.lines[direction.0.0].has_one_queue;
         let turns = &mut self.transmitter(direction).turns;
-        if !turns.contains(&id) {
+        if has_one_queue || !turns.contains(&id) {
             turns.push_back(id);
         }
         self.transmit(direction);
@@ -178,11 +194,14 @@ impl State {
         if let Some(id) = self.transmitter(direction).turns.pop_front()
             && let Some(packet) = self.pipes.get_mut(&id).and_then(|pipe| pipe.unsent.pop_front())
         {
+            let has_one_queue = self.lines[direction.0.0].has_one_queue;
             let transmitter = self.transmitter(direction);
             transmitter.bytes += packet.len();
             transmitter.forget_old();
             transmitter.recent.push_back((machine::now(), packet.len()));
-            transmitter.turns.push_back(id);
+            if !has_one_queue {
+                transmitter.turns.push_back(id);
+            }
             self.launch(id, packet);
         }
         self.transmit(direction);
