@@ -28,6 +28,8 @@ pub(crate) struct Marking<T> {
     unsent_bytes: usize,
     /// What has to follow for the frame that is being read to be an acknowledgement.
     ack_rest: Option<&'static [u8]>,
+    /// Read, and not handed on yet: an acknowledgement can be hidden only once it is whole.
+    held: Vec<u8>,
 }
 
 impl<T: AsyncWrite + Unpin> Marking<T> {
@@ -38,8 +40,8 @@ impl<T: AsyncWrite + Unpin> Marking<T> {
             Side::Server => (PREFACE_BYTES - read_ahead, 0),
         };
         let (incoming, outgoing) = (Frames::after_preface(incoming), Frames::after_preface(outgoing));
-        let (unmarked, marks, unsent_bytes, ack_rest) = Default::default();
-        Self { io, pacer, incoming, outgoing, unmarked, marks, unsent_bytes, ack_rest }
+        let (unmarked, marks, unsent_bytes, ack_rest, held) = Default::default();
+        Self { io, pacer, incoming, outgoing, unmarked, marks, unsent_bytes, ack_rest, held }
     }
 
     /// Writes the pings that are due, unless hyper is in the middle of a frame.
@@ -67,26 +69,28 @@ impl<T: AsyncWrite + Unpin> Marking<T> {
         }
     }
 
-    fn note_read(&mut self, mut bytes: &mut [u8]) {
-        while !bytes.is_empty() {
-            let mut is_whole_ack = false;
+    /// Looks at `bytes` from `at` on. Those before are the beginning of what may be an acknowledgement.
+    fn note_read(&mut self, bytes: &mut [u8], mut at: usize) {
+        while at < bytes.len() {
             if self.incoming.is_at_boundary() {
                 self.ack_rest = (!self.marks.is_empty()).then_some(ACK);
-                is_whole_ack = self.ack_rest.is_some() && bytes.starts_with(ACK);
             }
-            let (taken, _) = self.incoming.advance(bytes);
-            self.ack_rest = self.ack_rest.and_then(|rest| rest.strip_prefix(&bytes[..taken]));
-            if is_whole_ack {
-                // h2 would log a warning. It still does for an acknowledgement that arrives in pieces.
-                bytes[TYPE_OFFSET] = UNKNOWN_TYPE;
-            }
+            let (taken, _) = self.incoming.advance(&bytes[at..]);
+            self.ack_rest = self.ack_rest.and_then(|rest| rest.strip_prefix(&bytes[at..at + taken]));
+            at += taken;
             if self.ack_rest.take_if(|rest| rest.is_empty()).is_some()
                 && let Some(mark) = self.marks.pop_front()
             {
+                // h2 would log a warning.
+                bytes[at - ACK.len() + TYPE_OFFSET] = UNKNOWN_TYPE;
                 self.pacer.confirmed(mark);
             }
-            bytes = &mut bytes[taken..];
         }
+    }
+
+    /// How many of the last bytes that were read may begin an acknowledgement.
+    fn undecided(&self) -> usize {
+        self.ack_rest.map_or(0, |rest| ACK.len() - rest.len())
     }
 }
 
@@ -99,15 +103,34 @@ impl<T> Drop for Marking<T> {
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for Marking<T> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
-        self.note_read(&mut buf.filled_mut()[before..]);
-        Poll::Ready(Ok(()))
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let (this, before) = (self.get_mut(), buf.filled().len());
+        loop {
+            let decided = (this.held.len() - this.undecided()).min(buf.remaining());
+            buf.put_slice(&this.held[..decided]);
+            this.held.drain(..decided);
+            if buf.filled().len() > before || buf.remaining() == 0 {
+                return Poll::Ready(Ok(()));
+            }
+            ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
+            let read = &mut buf.filled_mut()[before..];
+            if read.is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+            let passed = if this.held.is_empty() {
+                this.note_read(read, 0);
+                let passed = read.len() - this.undecided();
+                this.held.extend_from_slice(&read[passed..]);
+                passed
+            } else {
+                let (at, mut held) = (this.held.len(), std::mem::take(&mut this.held));
+                held.extend_from_slice(read);
+                this.note_read(&mut held, at);
+                this.held = held;
+                0
+            };
+            buf.set_filled(before + passed);
+        }
     }
 }
 
@@ -183,6 +206,8 @@ mod tests {
             let answers = [SETTINGS, &data(), &foreign_ack, ACK].concat();
             tokio::try_join!(far.write_all(&answers), near.read_exact(&mut got[..answers.len()])).unwrap();
             assert_eq!(pacer.lock().unconfirmed, 0x800, "in pieces of {capacity}");
+            let hidden = [&ACK[..TYPE_OFFSET], &[UNKNOWN_TYPE], &ACK[TYPE_OFFSET + 1..]].concat();
+            assert!(got[..answers.len()] == [SETTINGS, &data(), &foreign_ack, &hidden].concat());
             drop(near);
             assert_eq!(pacer.lock().unconfirmed, 0);
         }
