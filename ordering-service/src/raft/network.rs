@@ -126,9 +126,9 @@ impl PeerClient {
             shard: self.network.shard,
             append: Some(wire::append_out(request)),
         };
-        // Not openraft's limit, the heartbeat interval: an answer that waited in the queue of a busy link still renews the lease. A follower
-        // whose disk delays the answer gets the next heartbeat before it would start an election.
-        let limit = self.network.timing.lease() * 2 / 3;
+        // Not openraft's limit, the heartbeat interval: an answer that waited in the queue of a busy link renews the lease until then. A
+        // follower whose disk delays the answer gets the next heartbeat before it would start an election.
+        let limit = self.network.timing.lease();
         let answer = self.heartbeats.heartbeat(&peer, request, limit).await;
         let answer = answer.map_err(|error| self.error(error, RPCTypes::AppendEntries))?;
         wire::result_in(answer).map_err(|malformed| RPCError::Network(NetworkError::new(&malformed)))

@@ -100,7 +100,8 @@ impl Window {
         let fits = (fits as usize).min(2 * mark.demand) + 2 * STEP_BYTES;
         let rounds = self.late_at.map_or(f64::MAX, |at| (now - at).div_duration_f64(self.target()));
         let step = STEP_BYTES as f64 * rounds.min(20.0).exp2() * mark.bytes as f64 / self.bytes as f64;
-        self.bytes = fits.clamp(self.bytes, self.bytes + step as usize).min(MAX_BYTES);
+        // A shaper lets the first bytes pass at once, so a quick confirmation vouches for no more than its own bytes.
+        self.bytes = fits.clamp(self.bytes, self.bytes + mark.bytes.min(step as usize)).min(MAX_BYTES);
     }
 
     /// A connection broke with bytes in flight, perhaps because the link has become much slower.
@@ -211,6 +212,8 @@ mod tests {
         let mark = |demand| Mark { sent_at: ms(0), bytes: demand, ahead: demand, demand };
         window.confirm(mark(4 << 10), ms(1));
         assert_eq!(window.bytes, INITIAL_BYTES);
+        window.confirm(Mark { demand: INITIAL_BYTES, ..mark(2 << 10) }, ms(1));
+        assert_eq!(window.bytes, INITIAL_BYTES + (2 << 10));
         window.confirm(mark(2 << 20), ms(1));
         assert_eq!(window.allows(usize::MAX, 1 << 20, ms(900)), Some(PIECE_MAX_BYTES));
         assert_eq!(window.allows(1, INITIAL_BYTES, ms(10_000)), None);
