@@ -25,7 +25,7 @@ tar -xzf "$packed"/*.tgz -C "$packed" --strip-components 1
 npm run --silent lint
 [ $# -gt 0 ] || set -- test/*.test.ts
 if [ "$1" = --quick ]; then
-  mapfile -t quick < <(printf '%s\n' test/*.test.ts | grep -vE '/(browser-people|browser-manual|page)\.')
+  mapfile -t quick < <(printf '%s\n' test/*.test.ts | grep -vE '/(browser-people|browser-manual|page|a-year)\.')
   set -- "${quick[@]}"
 fi
 # A few at the same time: they mostly wait. Each file has a cluster of its own, and ten minutes.

@@ -45,7 +45,7 @@ def with_released_connect(source: str) -> str:
 def main(file: Path) -> None:
     source = with_released_connect(with_equality(file.read_text()))
     source = replace(source, r"(open class Client:.*?override fun destroy\(\) \{)", r"\1\n        if (!wasDestroyed.get()) stopBlocking()")
-    for callback in ("Progress", "TokenSource"):
+    for callback in ("Progress", "TaskListener", "TokenSource"):
         source = replace(source, rf"public interface {callback}\b", f"public fun interface {callback}")
     file.write_text(source)
 

@@ -41,6 +41,18 @@ def _progress(value: Any) -> Any:
     return _Progress(value) if callable(value) else value
 
 
+class _TaskListener(_native.TaskListener):
+    def __init__(self, report: Callable[[_native.TaskProgress], None]) -> None:
+        self._report = report
+
+    def update(self, progress: _native.TaskProgress) -> None:
+        self._report(progress)
+
+
+def _task_listener(value: Any) -> Any:
+    return _TaskListener(value) if callable(value) else value
+
+
 class _TokenSource(_native.TokenSource):
     """Calls a function on the library's thread, and awaits its result, if necessary, in the loop of the caller of `connect`."""
 
@@ -67,14 +79,18 @@ def _convert(owner: object, methods: str, parameter: str, convert: Callable[[Any
         signature = inspect.signature(method)
 
         @functools.wraps(method)
-        async def converting(*positional: Any, **named: Any) -> Any:
+        def converting(*positional: Any, **named: Any) -> Any:
             bound = signature.bind(*positional, **named)
             if parameter in bound.arguments:
                 bound.arguments[parameter] = convert(bound.arguments[parameter])
-            return await method(*bound.args, **bound.kwargs)
+            return method(*bound.args, **bound.kwargs)
+
+        @functools.wraps(method)
+        async def awaiting(*positional: Any, **named: Any) -> Any:
+            return await converting(*positional, **named)
 
         method.__annotations__[parameter] = annotation
-        return converting
+        return awaiting if inspect.iscoroutinefunction(method) else converting
 
     for name in methods.split():
         method = vars(owner)[name]
@@ -92,6 +108,9 @@ _TOKEN = "typing.Callable[[], str | typing.Awaitable[str]] | None"
 _convert(_native.Client, "connect", "token_source", _token_source, _TOKEN)
 _convert(_native, "read_notification", "token_source", _token_source, _TOKEN)
 read_notification = _native.read_notification
+_convert(_native.Client, "set_task_listener", "listener", _task_listener, "typing.Callable[[TaskProgress], None] | None")
+_convert(_native, "migrate_state", "listener", _task_listener, "typing.Callable[[TaskProgress], None]")
+migrate_state = _native.migrate_state
 
 
 async def _iterate(stream: _native.EventStream) -> AsyncIterator[_native.ClientEvent]:

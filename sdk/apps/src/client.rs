@@ -26,6 +26,7 @@ use crate::{
     group::{Group, convert},
     open::{Core, lock, options, work},
     people::{Device, Invitation, Preset, TransientMessage, WaitingChange},
+    progress::{TaskListener, forward},
     timeline::new_search,
     token::{Token, TokenSource},
 };
@@ -109,6 +110,12 @@ impl Client {
     /// The person whose device this client is.
     pub fn person(&self) -> String {
         name(self.core.id().person().as_bytes())
+    }
+
+    /// Sets or removes the listener for the progress of forgetting, importing, trimming and expiry. `migrate_state` reports a migration.
+    pub fn set_task_listener(&self, listener: Option<Arc<dyn TaskListener>>) -> Result<(), ConcordatError> {
+        self.core.app()?.client().set_progress_listener(listener.map(forward));
+        Ok(())
     }
 
     /// Replaces the token. Call it before the last one expires.
@@ -302,7 +309,7 @@ impl Client {
 
     /// Adds the messages of an archive to the timelines. Returns how many were new.
     pub async fn import_history(&self, archive: Vec<u8>, key: Vec<u8>) -> Result<u64, ConcordatError> {
-        self.core.run(async move |app| app.import_history(&archive, &Zeroizing::new(key))).await
+        self.core.run(async move |app| app.import_history_async(&archive, &Zeroizing::new(key)).await).await
     }
 
     /// The changes that are stored and have not completed, because the gateway was unreachable.

@@ -10,6 +10,7 @@ mod event;
 mod group;
 mod open;
 mod people;
+mod progress;
 mod push;
 mod shared;
 mod timeline;
@@ -27,6 +28,7 @@ pub use self::{
     people::{
         Device, Invitation, Preset, Right, Role, Roles, TransientMessage, WaitingChange, WaitingMessage,
     },
+    progress::{TaskListener, migrate_state},
     push::read_notification,
     token::{TokenError, TokenSource},
 };

@@ -139,7 +139,7 @@ export class Client {
   /** @internal */
   static async onCore(options: ClientOptions, open: (tell: Tell) => Promise<Core>, transport?: Transport): Promise<Client> {
     check(options)
-    const client = new Client(await Groups.open(clientIdOf(options), open))
+    const client = new Client(await Groups.open(clientIdOf(options), open, options.onProgress))
     client.#transport = transport
     return client
   }

@@ -1,3 +1,4 @@
+import type { TaskProgress } from "./core/types.js"
 import type { MlsEngine } from "./engine.js"
 import type { Token } from "./gateway.js"
 
@@ -28,6 +29,8 @@ export interface ClientOptions {
   readonly keyLifetimeMs?: number
   /** How many posts and plain messages are kept of each group. The oldest are deleted. Default and maximum: 100 000. On ts-mls, the default is 10 000. */
   readonly keptMessages?: number
+  /** Receives the progress of work on the whole history: a migration during `connect`, and later forgetting, importing, trimming and expiry. */
+  readonly onProgress?: (progress: TaskProgress) => void
   /** An MLS library in place of the built-in core, such as `tsMls()`. Such a client has only MLS groups, and no timeline. */
   readonly engine?: MlsEngine
 }

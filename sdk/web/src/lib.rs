@@ -84,11 +84,13 @@ fn take(input: Input) {
         Input::Open { number, settings } => {
             // Otherwise the host would learn only that something was unreachable.
             std::panic::set_hook(Box::new(|panic| wasm_bindgen::throw_str(&panic.to_string())));
-            let opened = Open::new(settings).map(|open| {
-                CLIENT.set(Some(open));
-                Reply::Done
+            runtime::spawn(async move {
+                let opened = Open::new(settings).await.map(|open| {
+                    CLIENT.set(Some(open));
+                    Reply::Done
+                });
+                reply(number, opened);
             });
-            reply(number, opened);
         }
         Input::Request { number, request } => {
             let open =

@@ -5,8 +5,10 @@ use std::{path::Path, sync::Arc, time::Duration};
 use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, KeyPolicy, Options, Randomness, Store,
     SystemClock,
-    app::{self, App, Error, ErrorReason, Event, EventKind, Events, Invitations},
+    app::{self, App, Error, ErrorReason, Event, EventKind, Events, Invitations, TaskProgress},
     dimls::remote::Remote,
+    runtime::yield_now,
+    store::Opening,
 };
 
 use crate::{
@@ -22,10 +24,24 @@ pub(crate) struct Open {
     erasures: u64,
 }
 
+fn report(progress: TaskProgress) {
+    output(Output::Progress { progress });
+}
+
+/// The host stores each step of a migration, so one that is interrupted continues where it was.
+async fn open_store() -> Result<Store, Error> {
+    let mut opening = Opening::plain(Path::new(file::NAME), Duration::ZERO)?;
+    while let Some(progress) = opening.step()? {
+        report(progress);
+        yield_now().await;
+    }
+    Ok(opening.finish(report)?)
+}
+
 impl Open {
-    pub(crate) fn new(given: Settings) -> Result<Self, Error> {
+    pub(crate) async fn new(given: Settings) -> Result<Self, Error> {
         file::mount().map_err(|error| Error::new(ErrorReason::Internal, error))?;
-        let mut store = Store::open(Path::new(file::NAME))?;
+        let mut store = open_store().await?;
         // A migration may have erased text, and a crash may have left used keys.
         file::erase();
         if Identity::load(&store)?.is_none() {
@@ -56,6 +72,7 @@ impl Open {
             keys,
             SystemClock::shared(),
         )?;
+        client.set_progress_listener(Some(Arc::new(report)));
         let mut settings = app::Settings::default();
         settings.invitations = if given.asks { Invitations::Ask } else { Invitations::Accept };
         settings.kept_messages = Some(given.kept_messages);

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use mls_client::app::{
     Attachment, ConnectionState, Conversation, Device, EncryptedFile, EventKind, FoundItem, GroupKind,
-    GroupState, MemberKey, MessageInfo, Picture, QueuedChange, QueuedMessage, SearchPage, TimelineDiff,
-    TimelineItem, TimelinePage,
+    GroupState, MemberKey, MessageInfo, Picture, QueuedChange, QueuedMessage, SearchPage, TaskProgress,
+    TimelineDiff, TimelineItem, TimelinePage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -325,6 +325,9 @@ pub(crate) enum Output {
     Event {
         group: Option<String>,
         event: EventKind,
+    },
+    Progress {
+        progress: TaskProgress,
     },
 }
 

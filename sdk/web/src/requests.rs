@@ -17,7 +17,7 @@ pub(crate) async fn answer(app: &App, kept_messages: usize, request: Request) ->
         Request::Stop => {
             app.stop().await;
             crate::file::erase();
-            app.trim().map(done)?
+            app.trim_async().await.map(done)?
         }
         Request::Groups => Reply::Views(app.groups()?.iter().map(Group::state).collect::<Result<_, _>>()?),
         Request::Create { kind, id, members, name, rights, region } => {
@@ -56,7 +56,9 @@ pub(crate) async fn answer(app: &App, kept_messages: usize, request: Request) ->
         Request::ExportHistory { key, groups } => {
             Reply::Bytes(app.export_history(&key, groups.map(handles).transpose()?.as_deref())?.into())
         }
-        Request::ImportHistory { archive, key } => Reply::Number(app.import_history(&archive, &key)?),
+        Request::ImportHistory { archive, key } => {
+            Reply::Number(app.import_history_async(&archive, &key).await?)
+        }
         Request::JoinDimls => ids(app.join_dimls().await?),
         Request::JoinOwnGroups => ids(app.join_own_groups().await?),
         Request::SyncAll => app.sync().await.map(done)?,

@@ -1,99 +1,28 @@
 //! History for a new device: an encrypted archive of timelines. docs/reference/message-format.md has its format.
 
-use group_log::{GroupId, dimls::DgroupId};
 use openmls_rust_crypto::RustCrypto;
 use openmls_traits::{crypto::OpenMlsCrypto, types::AeadType};
 use prost::Message as _;
-use rusqlite::Connection;
 use zeroize::Zeroizing;
 
 use super::{App, Error, ErrorReason, Group, account::secret};
 use crate::{
-    AnyGroupId, GroupKind, MessageId,
+    AnyGroupId, GroupKind,
+    client::Import,
     content::Expiration,
-    limits::{MAX_ARCHIVE_BYTES, MAX_STORED_MESSAGES},
-    model::timeline::{Erased, Header, Kind, Message, Reference, Stage, direct, last_edit},
-    store::{
-        StoreError, bounds, conversations, groups,
-        pages::Reader,
-        rows,
-        timeline::{self, NewRow, clamp},
+    limits::MAX_ARCHIVE_BYTES,
+    model::{
+        archive::{Archive, ArchivedGroup, ArchivedMessage},
+        timeline::{Erased, Kind, Message, Reference, last_edit},
     },
+    runtime::block,
+    store::{StoreError, bounds, imports::Parts, pages::Reader, rows},
 };
 
 /// Followed by the version, the nonce and the ciphertext.
 const MAGIC: &[u8] = b"concordat history";
 const VERSION: u8 = 2;
 const NONCE_BYTES: usize = 12;
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Archive {
-    #[prost(message, repeated, tag = 1)]
-    groups: Vec<ArchivedGroup>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ArchivedGroup {
-    #[prost(bytes, tag = 1)]
-    id: Vec<u8>,
-    /// [`GroupKind::tag`].
-    #[prost(uint32, tag = 2)]
-    kind: u32,
-    #[prost(string, optional, tag = 3)]
-    name: Option<String>,
-    #[prost(bytes, optional, tag = 4)]
-    peer: Option<Vec<u8>>,
-    /// In the order of the log.
-    #[prost(message, repeated, tag = 5)]
-    messages: Vec<ArchivedMessage>,
-    /// A limit had deleted older messages.
-    #[prost(bool, tag = 6)]
-    is_trimmed: bool,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ArchivedMessage {
-    #[prost(bytes, tag = 1)]
-    id: Vec<u8>,
-    #[prost(bytes, tag = 2)]
-    sender: Vec<u8>,
-    #[prost(bytes, tag = 3)]
-    body: Vec<u8>,
-    /// [`Kind`].
-    #[prost(uint32, tag = 4)]
-    kind: u32,
-    #[prost(int64, tag = 5)]
-    position: i64,
-    #[prost(uint64, tag = 6)]
-    time_ms: u64,
-    #[prost(uint64, optional, tag = 7)]
-    expires_ms: Option<u64>,
-    /// [`Erased`], or 0.
-    #[prost(uint32, tag = 8)]
-    erased: u32,
-    #[prost(bool, tag = 9)]
-    by_admin: bool,
-    #[prost(bool, tag = 10)]
-    is_quiet: bool,
-    #[prost(bool, tag = 11)]
-    is_unread: bool,
-    /// Only of an erased message, whose body no longer has it; like the next.
-    #[prost(bytes, optional, tag = 12)]
-    thread: Option<Vec<u8>>,
-    /// The message that it replies to, or else the one that it is about.
-    #[prost(bytes, optional, tag = 13)]
-    reference: Option<Vec<u8>>,
-    #[prost(bool, tag = 14)]
-    is_provisional: bool,
-    #[prost(int64, tag = 15)]
-    stream_seq: i64,
-    /// Of a plain message that has two ids: the one from its entry.
-    #[prost(bytes, optional, tag = 16)]
-    entry_id: Option<Vec<u8>>,
-    /// Of an erased message: after how many seconds it expires, once it is read.
-    #[prost(uint32, optional, tag = 17)]
-    expires_after_s: Option<u32>,
-}
 
 impl App {
     /// Exports the timelines of these groups, or of all, for another device of this person. `key` is 32 random bytes. The archive holds no
@@ -144,7 +73,23 @@ impl App {
 
     /// Adds the messages of an archive to the timelines, all of them or none. Returns how many were new. A message that was deleted on this
     /// device stays deleted. A group that this device is not in is listed with the status `Left`.
+    ///
+    /// The archive is checked and stored first. If the process ends before that, nothing is imported. If it ends later, the import
+    /// continues after the next start. Other threads can use the app meanwhile.
     pub fn import_history(&self, archive: &[u8], key: &[u8]) -> Result<u64, Error> {
+        let (mut import, mut parts) = self.begin_import(archive, key)?;
+        while import_step(&mut import, &mut parts)? {}
+        self.end_import(&import)
+    }
+
+    /// Like [`import_history`](App::import_history), but lets other tasks of this thread run between its steps.
+    pub async fn import_history_async(&self, archive: &[u8], key: &[u8]) -> Result<u64, Error> {
+        let (mut import, mut parts) = block(|| self.begin_import(archive, key))?;
+        self.client().tasks().pace(|| import_step(&mut import, &mut parts)).await?;
+        self.end_import(&import)
+    }
+
+    fn begin_import(&self, archive: &[u8], key: &[u8]) -> Result<(Import<'_>, Parts), Error> {
         let key = secret("the key of an archive", key)?;
         if archive.len() > MAX_ARCHIVE_BYTES {
             return Err(too_large());
@@ -164,79 +109,28 @@ impl App {
         let plain = rest.split_at_checked(NONCE_BYTES).and_then(open).map(Zeroizing::new);
         let plain = plain.ok_or_else(|| invalid("is damaged, or belongs to another key or person"))?;
         let archive = Archive::decode(&plain[..]).map_err(|_| invalid("is damaged"))?;
-        let imported = self.client().write_timeline(|db| {
-            archive
-                .groups
-                .into_iter()
-                .map(|group| self.import_group(db, group))
-                .collect::<Result<Vec<_>, Error>>()
-        })?;
-        for (id, _) in &imported {
-            if let (AnyGroupId::Logged(id), Some(_)) = (id, direct::random_part(id.as_bytes())) {
-                // Loading a group checks its peer against its members. It fails if this device is not in the group.
-                _ = self.client().group(id);
-            }
-            self.announce_state(id);
-        }
-        // The read positions may cover the new messages.
-        self.client().account().note_read();
+        let parts = Parts::of(archive).ok_or_else(|| invalid("is damaged"))?;
+        Ok((self.client().tasks().import(self.0.settings.kept_messages), parts))
+    }
+
+    fn end_import(&self, import: &Import<'_>) -> Result<u64, Error> {
         self.client().timelines().erase_expired_if_sure()?;
-        Ok(imported.iter().map(|(_, count)| count).sum())
+        Ok(import.added())
     }
 
     /// Binds an archive to its version and its person.
     fn archive_context(&self, version: u8) -> Vec<u8> {
         [MAGIC, &[version], self.client().id().person().as_bytes()].concat()
     }
+}
 
-    fn import_group(&self, db: &Connection, group: ArchivedGroup) -> Result<(AnyGroupId, u64), Error> {
-        let kind =
-            group.kind.try_into().ok().and_then(GroupKind::from_tag).ok_or_else(|| invalid("is damaged"))?;
-        let id = match kind {
-            GroupKind::Dimls => DgroupId::from_slice(&group.id).map(AnyGroupId::Dimls),
-            GroupKind::Mls | GroupKind::Demls => GroupId::new(group.id).ok().map(AnyGroupId::Logged),
-        };
-        let id = id.ok_or_else(|| invalid("is damaged"))?;
-        let me = self.client().id().as_bytes();
-        let record =
-            if let AnyGroupId::Logged(id) = &id { groups::read_intact_record(db, id)? } else { None };
-        // A device that has joined after the other person left learns only from the archive who that was.
-        let provenance = record.as_ref().and_then(|record| record.provenance.as_ref());
-        let is_trusted = record.is_none() || provenance.is_some_and(|of| of.has_verified_leaves);
-        let authors = Vec::from_iter(provenance.map(|of| &of.creator.0[..]));
-        let peer = group.peer.as_deref().filter(|peer| {
-            is_trusted && direct::peer(id.as_bytes(), me, &[], &authors, Some(peer)).is_some()
-        });
-        conversations::set_archived(db, &id, kind.tag(), group.name.as_deref(), peer)?;
-        if group.is_trimmed {
-            conversations::set_trimmed(db, &id)?;
-        }
-        let (first, mut count, mut last_position) =
-            (rows::numbers(db, &id)?.0.min(0) - group.messages.len() as i64, 0, i64::MIN);
-        for (number, archived) in (first..).zip(group.messages) {
-            let message_id = archived.entry_id.as_deref().and_then(|id| id.try_into().ok()).map(MessageId);
-            let message = restore(&id, archived).ok_or_else(|| invalid("is damaged"))?;
-            // The positions of a DiMLS group are local to each device. Imported messages come first, in the order of their times.
-            let by_time = clamp(message.time_ms).min(1 << 49) * 1024 - (1 << 60);
-            last_position =
-                if kind == GroupKind::Dimls { by_time.max(last_position + 1) } else { message.order.0 };
-            let row = NewRow {
-                number,
-                message_id,
-                is_quiet: message.is_quiet,
-                accepted_ms: message.is_final().then(|| clamp(message.time_ms)),
-                stream_seq: Some(message.stream_seq).filter(|seq| *seq > 0),
-                imported: Some(&message),
-                ..NewRow::at(message.header.clone(), last_position, &message.sender, &message.body)
-            };
-            count += u64::from(
-                timeline::insert(db, &id, &row)? && message.header.kind.is_item() && message.end().is_none(),
-            );
-        }
-        conversations::catch_up(db, &id)?;
-        bounds::keep_newest(db, &id, self.kept_messages(&id).unwrap_or(MAX_STORED_MESSAGES))?;
-        Ok((id, count))
+/// Checks and stores the next parts of an archive, or applies some once all are stored. Returns whether there is more to do.
+fn import_step(import: &mut Import<'_>, parts: &mut Parts) -> Result<bool, Error> {
+    if import.is_stored() {
+        return Ok(import.apply()?);
     }
+    import.store(parts.next_batch().ok_or_else(|| invalid("is damaged"))?)?;
+    Ok(true)
 }
 
 /// The messages of a group as this device shows them: one that a queued or provisional action has deleted or replaced has no body. Of those
@@ -317,35 +211,6 @@ fn why_hidden(reader: &Reader<'_>, message: &Message) -> Result<Option<Erased>, 
     Ok(last
         .filter(|last| is_version(message.header.id) && last.header.id != message.header.id)
         .map(|_| Erased::Superseded))
-}
-
-/// The header of content is derived from its body again, like that of a message that arrives.
-fn restore(group: &AnyGroupId, archived: ArchivedMessage) -> Option<Message> {
-    let (id, kind) =
-        (MessageId(archived.id.try_into().ok()?), Kind::from_number(archived.kind.try_into().ok()?));
-    let erased = if archived.erased == 0 { None } else { Some(Erased::from_number(archived.erased)?) };
-    let reference = archived.reference.and_then(|id| id.try_into().ok()).map(MessageId).map(Reference::to);
-    let (reply_to, target) = if kind.is_item() { (reference, None) } else { (None, reference) };
-    let header = match erased {
-        Some(_) => {
-            let expires = archived.expires_after_s.map(Expiration::AfterReading);
-            Header { kind, thread: archived.thread, reply_to, target, expires, ..Header::plain(id) }
-        }
-        None if kind == Kind::Plain => Header::plain(id),
-        None => Header::of(group, &archived.sender, &archived.body),
-    };
-    ((0..i64::MAX).contains(&archived.position) && header.id == id).then_some(Message {
-        order: (archived.position, 0),
-        stage: if archived.is_provisional { Stage::Provisional } else { Stage::Final },
-        erased,
-        by_admin: Some(archived.by_admin),
-        is_quiet: archived.is_quiet,
-        is_unread: archived.is_unread,
-        time_ms: archived.time_ms,
-        expires_ms: archived.expires_ms,
-        stream_seq: archived.stream_seq,
-        ..Message::new(group.clone(), header, archived.sender, archived.body)
-    })
 }
 
 fn invalid(what: &str) -> Error {

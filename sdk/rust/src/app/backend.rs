@@ -163,7 +163,7 @@ impl Backend for GroupId {
     }
 
     fn forget<'a>(&'a self, app: &'a App) -> Call<'a> {
-        async move { Ok(app.client().forget_group(self)?) }.boxed()
+        async move { Ok(app.client().begin_forgetting(self)?) }.boxed()
     }
 }
 

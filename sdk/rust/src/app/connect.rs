@@ -10,11 +10,13 @@ use std::{
 use service_kit::net::tcp_network;
 use zeroize::Zeroizing;
 
-use super::{App, Error, ErrorReason, Events, Settings, TokenSource, account::secret};
+use super::{App, Error, ErrorReason, Events, ProgressListener, Settings, TokenSource, account::secret};
 use crate::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Security, Store,
     dimls::remote::Remote,
+    limits::STATE_FILE_WAIT,
     runtime::{block, timeout},
+    store::Opening,
     text::name,
     transport::line::Line,
 };
@@ -46,6 +48,8 @@ pub struct Connect {
     pub token: Option<TokenSource>,
     /// How the app behaves.
     pub settings: Settings,
+    /// Receives the progress of a migration while the state opens, and later that of other work on the whole history.
+    pub on_progress: Option<ProgressListener>,
 }
 
 impl Connect {
@@ -61,6 +65,7 @@ impl Connect {
             security: Security::default(),
             token: None,
             settings: Settings::default(),
+            on_progress: None,
         }
     }
 
@@ -69,13 +74,23 @@ impl Connect {
         Ok(Line::to(tcp_network(), &self.gateway, id, &self.security)?.with_token(self.token.clone())?)
     }
 
+    /// Migrates the state without connecting, if it exists and has an older version. [`App::connect`] does so too.
+    pub fn migrate(&self) -> Result<(), Error> {
+        if self.state.exists() { self.open_migrated().map(drop) } else { Ok(()) }
+    }
+
+    fn open_migrated(&self) -> Result<Store, Error> {
+        let key = self.state_key.as_ref().map(|key| secret("a state key", key)).transpose()?;
+        let report = |progress| self.on_progress.iter().for_each(|listener| listener(progress));
+        Ok(open(&self.state, key, self.require_encrypted_state)?.finish(report)?)
+    }
+
     /// Opens the state, and checks that it is this device's. Returns whether it is new.
     pub fn open_store(&self) -> Result<(Store, bool), Error> {
         let id = ClientId::new(self.person.clone()).map_err(Error::malformed)?;
         let id =
             self.device.iter().try_fold(id, |id, device| id.with_device(device)).map_err(Error::malformed)?;
-        let key = self.state_key.as_ref().map(|key| secret("a state key", key)).transpose()?;
-        let mut store = open(&self.state, key, self.require_encrypted_state)?;
+        let mut store = self.open_migrated()?;
         let Some(identity) = Identity::load(&store)? else {
             Identity::create(&mut store, id, DEFAULT_CIPHERSUITE)?;
             return Ok((store, true));
@@ -92,7 +107,7 @@ impl Connect {
     }
 }
 
-fn open(path: &Path, key: Option<&[u8; 32]>, must_be_encrypted: bool) -> Result<Store, Error> {
+fn open(path: &Path, key: Option<&[u8; 32]>, must_be_encrypted: bool) -> Result<Opening, Error> {
     Ok(match key {
         None if must_be_encrypted => {
             return Err(Error::new(
@@ -100,13 +115,9 @@ fn open(path: &Path, key: Option<&[u8; 32]>, must_be_encrypted: bool) -> Result<
                 "an encrypted state is required; pass a state key",
             ));
         }
-        None => Store::open(path)?,
+        None => Opening::plain(path, STATE_FILE_WAIT)?,
         #[cfg(unix)]
-        Some(key) if must_be_encrypted => {
-            Store::open_encrypted_only(path, key, crate::limits::STATE_FILE_WAIT)?
-        }
-        #[cfg(unix)]
-        Some(key) => Store::open_encrypted(path, key)?,
+        Some(key) => Opening::encrypted(path, key, STATE_FILE_WAIT, !must_be_encrypted)?,
         #[cfg(not(unix))]
         Some(_) => {
             return Err(Error::new(
@@ -133,6 +144,7 @@ impl App {
         let line = options.line(&id)?;
         let transport = Arc::new(GrpcTransport::on(line.clone()));
         let client = Client::new(store, transport, Options::default(), Randomness::from_os())?;
+        client.set_progress_listener(options.on_progress);
         if is_new {
             client.publish_key_packages().await?;
         }

@@ -10,8 +10,8 @@ use group_log::{
 };
 
 use super::{
-    App, Error, ErrorReason, GroupKind, GroupState, GroupStatus, Invitations, KeyChange, MemberKey,
-    client_id, client_ids, safe,
+    App, Error, ErrorReason, GroupKind, GroupState, GroupStatus, HistoryTask, Invitations, KeyChange,
+    MemberKey, client_id, client_ids, safe,
 };
 use crate::{
     AnyGroupId, Notice,
@@ -213,6 +213,8 @@ impl Group {
 
     /// Deletes the group and its messages from this device. A member that follows an MLS or DeMLS group has to call
     /// [`leave`](Group::leave) first, but need not wait for its removal. A request to leave that is still stored is sent later.
+    ///
+    /// The group is gone at once, and the call returns when its messages are erased. If it is interrupted, a running app erases the rest.
     pub async fn forget(&self) -> Result<(), Error> {
         let (client, parts) = (self.app.client(), self.parts()?);
         self.backend().check_forgettable(&self.app)?;
@@ -235,14 +237,17 @@ impl Group {
             }
             part.touch();
         }
-        Ok(())
+        Ok(client.tasks().finish(HistoryTask::Forget).await?)
     }
 
     /// Deletes this very group and its messages from this device, even if this client is a member. The other
     /// members are not notified.
     pub async fn abandon(&self) -> Result<(), Error> {
         match &self.id {
-            AnyGroupId::Logged(id) if self.is_held() => Ok(self.app.client().abandon_group(id)?),
+            AnyGroupId::Logged(id) if self.is_held() => {
+                self.app.client().begin_abandoning(id)?;
+                Ok(self.app.client().tasks().finish(HistoryTask::Forget).await?)
+            }
             _ => self.forget().await,
         }
     }

@@ -144,7 +144,7 @@ impl Group {
 
     pub(super) fn trim(&self) -> Result<(), Error> {
         let Some(kept) = self.app.kept_messages(&self.id) else { return Ok(()) };
-        Ok(self.app.client().with_store(|store| store.keep_messages(&self.id, kept)).map(drop)?)
+        Ok(self.app.client().tasks().begin_trimming(std::slice::from_ref(&self.id), kept)?)
     }
 
     pub(super) fn record(&self, number: u64) -> Result<Option<Record>, StoreError> {

@@ -50,6 +50,8 @@ mod push;
 mod references;
 mod search;
 #[cfg(test)]
+mod task_tests;
+#[cfg(test)]
 mod tests;
 mod timeline;
 #[cfg(test)]
@@ -99,7 +101,6 @@ pub use self::{
     connect::{Connect, DEV_GATEWAY},
     http_store::AttachmentStore,
 };
-pub use crate::model::muting::MUTED_FOREVER;
 #[cfg(not(target_family = "wasm"))]
 pub use crate::transport::TokenSource;
 use crate::{
@@ -108,6 +109,10 @@ use crate::{
     dimls::{groups::Dgroups, remote::Remote},
     limits::{CALL_TIMEOUT, MAX_DEFERRED_INVITATIONS},
     store,
+};
+pub use crate::{
+    client::ProgressListener,
+    model::{HistoryTask, TaskProgress, muting::MUTED_FOREVER},
 };
 
 /// What happens when somebody adds this client to a group.
@@ -193,7 +198,7 @@ impl App {
             self.client().publish_key_packages().await?;
         }
         // A full disk must not keep the app from starting.
-        _ = self.client().timelines().expire().await;
+        _ = self.client().timelines().begin_expiry().await;
         self.begin()
     }
 
@@ -403,7 +408,22 @@ impl App {
 
     /// Deletes the messages beyond [`Settings::kept_messages`] now. Otherwise this happens from time to time.
     pub fn trim(&self) -> Result<(), Error> {
-        self.groups()?.iter().try_for_each(Group::trim)
+        self.begin_trimming()?;
+        Ok(self.client().tasks().finish_blocking(HistoryTask::Trim)?)
+    }
+
+    /// Like [`trim`](App::trim), but lets other tasks of this thread run between its steps.
+    #[doc(hidden)]
+    pub async fn trim_async(&self) -> Result<(), Error> {
+        self.begin_trimming()?;
+        Ok(self.client().tasks().finish(HistoryTask::Trim).await?)
+    }
+
+    fn begin_trimming(&self) -> Result<(), Error> {
+        let Some(kept) = self.0.settings.kept_messages else { return Ok(()) };
+        let ids = self.groups()?.into_iter().map(|group| group.id);
+        let ids = Vec::from_iter(ids.filter(|id| self.kept_messages(id).is_some()));
+        Ok(self.client().tasks().begin_trimming(&ids, kept)?)
     }
 
     /// Changes whenever plaintext was removed from the state. A host that keeps old versions of the state's blocks has to drop them then.

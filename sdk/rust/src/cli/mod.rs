@@ -24,7 +24,7 @@ use mls_client::{
     DEFAULT_CIPHERSUITE, Error, Identity, Store,
     app::GroupKind,
     limits::STATE_FILE_WAIT,
-    store::{KeyError, StoreError},
+    store::{KeyError, Opening, StoreError},
 };
 use service_kit::telemetry;
 use tokio::time::{Instant, sleep};
@@ -106,11 +106,11 @@ fn open(state: &Path, key: Option<&[u8; 32]>, args: &Args) -> Result<Store, Erro
         _ if !state.exists() => return Err(Error::NoIdentity),
         _ => None,
     };
-    let mut store = match key {
-        Some(key) if args.require_encrypted_state => Store::open_encrypted_only(state, key, Duration::ZERO)?,
-        Some(key) => Store::open_encrypted_within(state, key, Duration::ZERO)?,
-        None => Store::open_within(state, Duration::ZERO)?,
+    let opening = match key {
+        Some(key) => Opening::encrypted(state, key, Duration::ZERO, !args.require_encrypted_state)?,
+        None => Opening::plain(state, Duration::ZERO)?,
     };
+    let mut store = opening.finish(screen::task_bar())?;
     if let Some(id) = new
         && Identity::load(&store)?.is_none()
     {

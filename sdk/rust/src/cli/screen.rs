@@ -9,8 +9,12 @@ use std::{
     thread,
 };
 
-use indicatif::ProgressBar;
-use mls_client::{limits::MAX_INTENT_MEMBERS, text::for_terminal};
+use indicatif::{ProgressBar, ProgressStyle};
+use mls_client::{
+    app::{HistoryTask, TaskProgress},
+    limits::MAX_INTENT_MEMBERS,
+    text::for_terminal,
+};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -111,6 +115,29 @@ impl Screen {
                 // It has ended, or was stopped for so long that it must not hold up anybody else.
                 let _ = stream.shutdown(Shutdown::Both);
             }
+        }
+    }
+}
+
+/// Shows the progress of work on the whole history, if a person watches this process.
+pub(super) fn task_bar() -> impl Fn(TaskProgress) + Send + Sync {
+    let shown = Mutex::new(None);
+    move |TaskProgress { task, done, total }| {
+        let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let bar = shown.get_or_insert_with(|| {
+            let style = ProgressStyle::with_template("{msg} {wide_bar} {percent}%");
+            ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+        });
+        bar.set_length(total);
+        bar.set_position(done);
+        bar.set_message(match task {
+            HistoryTask::Migration => "Migrating the state",
+            HistoryTask::Import => "Importing",
+            HistoryTask::Forget | HistoryTask::Trim | HistoryTask::Expiry => "Erasing messages",
+        });
+        if done == total {
+            bar.finish_and_clear();
+            *shown = None;
         }
     }
 }

@@ -76,6 +76,7 @@ impl Session {
         let options = Options { patience: RETRY_TIMEOUT, ..Options::default() };
         let is_read_only = store.is_read_only();
         let client = Client::new(store, transport.clone(), options, Randomness::from_os())?;
+        client.set_progress_listener(Some(Arc::new(super::screen::task_bar())));
         if let Some(key) = args.account_key()?.filter(|_| !is_read_only) {
             client.set_account_key(&key)?;
         }

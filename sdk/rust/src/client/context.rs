@@ -12,7 +12,7 @@ use service_kit::{clock::SharedClock, rng::Randomness};
 use tokio::sync::watch;
 
 use super::{
-    Account, Client, GroupDriver, Inbox, KeyPackages, KeyPolicy, Options, Retries, Timelines, Update,
+    Account, Client, GroupDriver, Inbox, KeyPackages, KeyPolicy, Options, Retries, Tasks, Timelines, Update,
     counters::Tally,
 };
 use crate::{
@@ -132,6 +132,10 @@ impl Client {
 
     pub(crate) fn timelines(&self) -> Timelines<'_> {
         self.context(Retries::Patient).timelines()
+    }
+
+    pub(crate) fn tasks(&self) -> Tasks<'_> {
+        Tasks::new(self.context(Retries::Patient), &self.inner.tasks)
     }
 
     pub(crate) fn inbox(&self) -> Inbox<'_> {

@@ -216,7 +216,8 @@ impl Dgroups {
     /// Deletes a group and its messages locally. Other members are not notified.
     pub async fn forget(&self, id: &DgroupId) -> Result<(), DgroupsError> {
         supervisor::stop(self.0.close(id).ok_or(Error::UnknownGroup)?).await;
-        Ok(self.0.client.forget_dgroup(id)?)
+        self.0.client.begin_forgetting_dgroup(id)?;
+        Ok(self.0.client.tasks().finish(crate::model::HistoryTask::Forget).await?)
     }
 
     /// Calls [`Client::delete_account`] and stops all sessions, which would otherwise store their groups
@@ -237,7 +238,8 @@ impl Dgroups {
     async fn forget_all(&self) -> Result<(), DgroupsError> {
         let ids = self.ids();
         self.stop().await;
-        Ok(ids.iter().try_for_each(|id| self.0.client.forget_dgroup(id))?)
+        ids.iter().try_for_each(|id| self.0.client.begin_forgetting_dgroup(id))?;
+        Ok(self.0.client.tasks().finish_all().await?)
     }
 
     /// Returns the session of a group.

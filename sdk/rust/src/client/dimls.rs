@@ -229,9 +229,16 @@ impl Client {
     /// Deletes a DiMLS group and its messages locally. The group must have no open session. Other members are
     /// not notified.
     pub fn forget_dgroup(&self, dgroup: &DgroupId) -> Result<(), Error> {
+        self.begin_forgetting_dgroup(dgroup)?;
+        self.tasks().finish_blocking(crate::model::HistoryTask::Forget)
+    }
+
+    /// Deletes a DiMLS group, and leaves the erasure of its messages to a task.
+    pub(super) fn begin_forgetting_dgroup(&self, dgroup: &DgroupId) -> Result<(), Error> {
         self.with_store(|store| {
             store.forget_dgroup(dgroup)?;
             store.checkpoint_or_warn();
+            self.tasks().wake();
             self.announce(AnyGroupId::Dimls(*dgroup), Scope::State);
             Ok(())
         })

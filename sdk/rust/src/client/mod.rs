@@ -20,6 +20,7 @@ mod pause;
 mod preview;
 mod retry;
 mod supervisor;
+mod tasks;
 mod timeline;
 mod updates;
 mod uploads;
@@ -39,7 +40,7 @@ use tokio::sync::{broadcast, watch};
 
 use self::{
     account::Account, context::Context, group::GroupDriver, inbox::Inbox, key_packages::KeyPackages,
-    timeline::Timelines,
+    tasks::Tasks, timeline::Timelines,
 };
 pub use self::{
     account::Device,
@@ -51,9 +52,11 @@ pub use self::{
     },
     key_packages::KeyPackageCount,
     supervisor::Running,
+    tasks::ProgressListener,
 };
 pub(crate) use self::{
     retry::Retries,
+    tasks::Import,
     timeline::Scope,
     updates::{Backlog, Subscription, Update, UpdateEvent},
 };
@@ -63,7 +66,7 @@ use crate::{
     event::{Event, Reordered},
     groups::common::{identity::Identity, work::GroupView},
     limits::{BACKOFF_MAX, BACKOFF_MIN, MAX_COMMIT_ATTEMPTS, ONE_TIME_KEY_PACKAGES},
-    model::{MessageId, timeline::Kind},
+    model::{HistoryTask, MessageId, timeline::Kind},
     runtime,
     store::{self, GroupRecord, Notice, SharedStore, Store, StoredMessage, groups},
     transport::Transport,
@@ -118,6 +121,7 @@ struct Inner {
     inbox: inbox::InboxState,
     /// Used only while the store is locked, or by itself.
     callers: Mutex<calls::Callers>,
+    tasks: tasks::TasksState,
     timelines: timeline::TimelinesState,
     uploads: uploads::UploadsState,
     publisher: updates::Publisher,
@@ -171,6 +175,7 @@ impl Client {
             key_packages: Default::default(),
             inbox: Default::default(),
             callers: Mutex::default(),
+            tasks: Default::default(),
             timelines,
             uploads: Default::default(),
             publisher: updates::Publisher::new(),
@@ -267,7 +272,13 @@ impl Client {
     /// Deletes all but the newest `kept` messages of a group, and returns how many it deleted. Own messages
     /// that may have to be resent stay.
     pub fn keep_messages(&self, group: &GroupId, kept: u64) -> Result<usize, Error> {
-        Ok(self.with_store(|store| store.keep_messages(&group.into(), kept))?)
+        let mut total = 0;
+        loop {
+            match self.with_store(|store| store.trim_messages(&group.into(), kept))? {
+                0 => return Ok(total),
+                deleted => total += deleted,
+            }
+        }
     }
 
     /// Returns the successor of a group that a ReInit has ended (RFC 9420 section 11.2).
@@ -301,11 +312,18 @@ impl Client {
     /// Forgets a group with its secrets and messages, even if this client is a member. Nobody is notified, so
     /// use it for a group whose servers are gone. Otherwise [`leave`](Client::leave) it first.
     pub fn abandon_group(&self, group: &GroupId) -> Result<(), Error> {
+        self.begin_abandoning(group)?;
+        self.tasks().finish_blocking(HistoryTask::Forget)
+    }
+
+    /// Deletes a group, and leaves the erasure of its messages to a task.
+    pub(crate) fn begin_abandoning(&self, group: &GroupId) -> Result<(), Error> {
         let seq = unless_damaged(self.record(group))?.map_or(group::UNKNOWN_POSITION, |record| record.seq);
         self.context(Retries::Patient).transaction(|db| {
             store::account::note_forgotten(db, group, seq)?;
             Ok(groups::delete(db, group)?)
         })?;
+        self.tasks().wake();
         self.announce(group, Scope::State);
         Ok(())
     }

@@ -24,7 +24,7 @@ const GROUPS_PER_TURN: usize = 16;
 enum Job {
     /// Starts a task for each MLS and DeMLS group.
     Groups,
-    /// The inbox, the account, KeyPackages and expiry.
+    /// The inbox, the account, KeyPackages, expiry and other work on the history.
     Upkeep,
     /// The stream that all MLS and DeMLS groups share.
     Listener,
@@ -181,7 +181,7 @@ impl Client {
 /// The jobs that concern no single group. They fail and retry independently. Never returns.
 async fn keep_up(client: Client) {
     let (inbox, key_packages) = (client.inbox(), client.key_packages());
-    let (account, timelines) = (client.account(), client.timelines());
+    let (account, timelines, tasks) = (client.account(), client.timelines(), client.tasks());
     let keep_state = async {
         #[cfg(not(target_family = "wasm"))]
         client.pause_when_state_is_lost().await;
@@ -193,7 +193,8 @@ async fn keep_up(client: Client) {
         account.keep_driving(),
         account.follow_account(),
         account.keep_device_fresh(),
-        timelines.keep_erasing_expired()
+        timelines.keep_erasing_expired(),
+        tasks.keep_working()
     );
 }
 

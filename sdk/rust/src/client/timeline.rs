@@ -4,7 +4,7 @@ use std::{
     ops::Deref,
     sync::{
         Mutex,
-        atomic::{AtomicI64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -21,11 +21,11 @@ use crate::{
     error::{Error, unless_damaged},
     limits::{BACKOFF_MAX, BACKOFF_MIN, EXPIRY_CHECK_INTERVAL, INDEX_DELAY, TIME_WAIT},
     model::{AnyGroupId, ConnectionState, MessageId, StoreError, timeline::service_time},
-    runtime::{Instant, sleep, timeout},
+    runtime::{Instant, sleep, timeout, yield_now},
     store::{
         Durability, Store,
         outbox::{self, Special},
-        search, timeline,
+        search, tasks, timeline,
     },
 };
 
@@ -44,6 +44,8 @@ pub(crate) enum Scope {
 pub(super) struct TimelinesState {
     /// When the next message expires, by the service's time.
     next_expiry: watch::Sender<Option<u64>>,
+    /// The last step of expiry has left work. Another step reports its end, even if those messages were deleted meanwhile.
+    is_expiring: AtomicBool,
     /// What has to be added to this device's clock to get the service's time.
     clock_offset_ms: AtomicI64,
     /// Whether the last request for the service's time was answered, and when it ended by the monotonic and the wall clock.
@@ -56,6 +58,7 @@ impl TimelinesState {
     pub(super) fn new(store: &Store) -> Result<Self, Error> {
         Ok(TimelinesState {
             next_expiry: watch::Sender::new(timeline::next_expiry(store.db())?),
+            is_expiring: AtomicBool::new(false),
             clock_offset_ms: timeline::clock_offset_ms(store.db())?.into(),
             time_request: Mutex::default(),
             stored: Notify::new(),
@@ -91,7 +94,8 @@ impl Client {
 
     /// Erases the messages that have expired, by the service's time as far as this device knows it. A running client does this by itself.
     pub fn erase_expired(&self) -> Result<(), Error> {
-        self.timelines().erase_expired()
+        while self.timelines().erase_some_expired()? {}
+        Ok(())
     }
 
     /// A transaction that changes nothing but timelines.
@@ -163,10 +167,12 @@ impl Timelines<'_> {
         Ok(())
     }
 
-    fn erase_expired(&self) -> Result<(), Error> {
+    /// Does one step of expiry. Returns whether there is more to do.
+    fn erase_some_expired(&self) -> Result<bool, Error> {
         let now = self.service_now_ms();
-        if self.state.next_expiry.borrow().is_none_or(|next| next > now) || self.client.is_paused() {
-            return Ok(());
+        let is_due = self.state.next_expiry.borrow().is_some_and(|next| next <= now);
+        if !(is_due || self.state.is_expiring.load(Relaxed)) || self.client.is_paused() {
+            return Ok(false);
         }
         for (group, item) in self.with_store(|store| timeline::expired_in_outbox(store.db(), now))? {
             if self.client.write_timeline(|db| outbox::discard(db, &group, item))? {
@@ -187,23 +193,36 @@ impl Timelines<'_> {
                 self.client.write_timeline(timeline::count_erasure)?;
             }
         }
-        for (group, id) in self.client.write_timeline(|db| timeline::expire(db, now))? {
+        let expired = self.client.write_timeline(|db| tasks::expire(db, now))?;
+        self.state.is_expiring.store(expired.has_more, Relaxed);
+        for (group, id) in expired.messages {
             self.client.announce(group, Scope::Expired(id));
         }
-        Ok(())
+        self.client.tasks().report(expired.progress);
+        Ok(expired.has_more)
     }
 
-    /// Erasing cannot be undone, so it waits until the clock has been compared with the service's. Timelines hide those messages meanwhile.
+    /// Does one step of expiry. Erasing cannot be undone, so it waits until the clock has been compared with the service's. Timelines hide
+    /// the messages that are not erased yet.
     pub(crate) fn erase_expired_if_sure(&self) -> Result<(), Error> {
-        if self.has_asked_for_time() { self.erase_expired() } else { Ok(()) }
+        if self.has_asked_for_time() { self.erase_some_expired().map(drop) } else { Ok(()) }
     }
 
-    /// Checks the clock if any message is to expire, and erases those that have.
-    pub(crate) async fn expire(&self) -> Result<(), Error> {
+    /// Checks the clock if any message is to expire, and does one step of expiry. Returns whether there is more to do.
+    pub(crate) async fn begin_expiry(&self) -> Result<bool, Error> {
         if self.state.next_expiry.borrow().is_some() {
             self.check_clock().await?;
         }
-        self.erase_expired()
+        self.erase_some_expired()
+    }
+
+    /// Like [`begin_expiry`](Self::begin_expiry), and does the remaining steps too.
+    pub(crate) async fn expire(&self) -> Result<(), Error> {
+        if self.begin_expiry().await? {
+            yield_now().await;
+            self.client.tasks().pace(|| self.erase_some_expired()).await?;
+        }
+        Ok(())
     }
 
     /// Never returns.

@@ -1,6 +1,7 @@
 //! Plain data and pure rules, which all other layers use.
 
 mod any_group;
+pub(crate) mod archive;
 pub(crate) mod backlog;
 mod call_error;
 mod connection_state;
@@ -15,6 +16,7 @@ pub(crate) mod muting;
 pub(crate) mod name;
 mod outcome;
 mod place;
+mod progress;
 mod roster;
 mod store_error;
 pub(crate) mod timeline;
@@ -29,6 +31,7 @@ pub use self::{
     message_id::MessageId,
     outcome::{Committed, LeftReason},
     place::Place,
+    progress::{HistoryTask, TaskProgress},
     store_error::{KeyError, StoreError},
     values::Values,
 };

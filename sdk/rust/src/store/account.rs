@@ -3,7 +3,10 @@
 use group_log::GroupId;
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::uint::{Uint, signed};
+use super::{
+    imports, timeline,
+    uint::{Uint, signed},
+};
 use crate::{limits::MAX_FORGOTTEN_GROUPS, model::StoreError};
 
 /// The version that the gateway had announced before the account was last read. 0 is none that it announces.
@@ -83,8 +86,12 @@ pub(crate) fn forgotten_at(db: &Connection, group: &GroupId) -> Result<Option<u6
 
 /// Deletes all that is about the account and other people.
 pub(crate) fn forget_all(db: &Connection) -> Result<(), StoreError> {
+    imports::cancel_all(db)?;
+    let mut query = db.prepare("SELECT group_id FROM conversations UNION SELECT group_id FROM usage")?;
+    let groups = query.query_map([], |row| row.get(0))?.collect::<Result<Vec<_>, _>>()?;
+    groups.iter().try_for_each(|group| timeline::forget(db, group))?;
     Ok(db.execute_batch(
-        "DELETE FROM blocked; DELETE FROM forgotten_groups; DELETE FROM known_keys; DELETE FROM messages; DELETE FROM conversations;
+        "DELETE FROM blocked; DELETE FROM forgotten_groups; DELETE FROM known_keys;
          DELETE FROM mute_changes; UPDATE mutes SET list = x'';
          UPDATE identity SET account_version = NULL, erasures = erasures + 1;",
     )?)

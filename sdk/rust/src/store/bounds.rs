@@ -9,7 +9,9 @@ use group_log::{GroupId, person::person_of};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    GroupRecord, conversations, effects, groups,
+    GroupRecord,
+    budget::Budget,
+    conversations, effects, groups,
     rows::{self, Rows},
     search,
     timeline::{clamp, count_erasure},
@@ -29,6 +31,8 @@ use crate::{
 const ROW_BYTES: u64 = 256;
 /// The total is computed once for so many new bytes of a group.
 const TOTAL_INTERVAL: u64 = 1 << 20;
+/// The room that is made below the limits of a group and of all groups. One transaction frees it, so it does not grow with those limits.
+const SPARE_BYTES: u64 = 256 << 10;
 
 /// The column `class`. Class 3 has the edits and reactions, which are deleted with their targets.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,6 +69,16 @@ pub(crate) fn bytes(db: &Connection, group: &AnyGroupId) -> Result<u64, StoreErr
     Ok(usage(db, group)?.iter().map(|class| class.bytes).sum())
 }
 
+/// The number of a group's messages.
+pub(super) fn count(db: &Connection, group: &AnyGroupId) -> Result<u64, StoreError> {
+    Ok(usage(db, group)?.iter().map(|class| class.count).sum())
+}
+
+/// How many messages a group has beyond the newest `kept` of each class.
+pub(super) fn surplus(db: &Connection, group: &AnyGroupId, kept: u64) -> Result<u64, StoreError> {
+    Ok(usage(db, group)?[..3].iter().map(|class| class.count.saturating_sub(kept)).sum())
+}
+
 /// Enforces the limits after a message with `added` bytes. Each is enforced with room to spare, so that this is rare.
 pub(super) fn enforce(db: &Connection, group: &AnyGroupId, added: usize) -> Result<(), StoreError> {
     let (all, excess) =
@@ -72,9 +86,10 @@ pub(super) fn enforce(db: &Connection, group: &AnyGroupId, added: usize) -> Resu
     if all[..3].iter().any(|class| class.count > MAX_STORED_MESSAGES + TRIM_INTERVAL) {
         keep_newest(db, group, MAX_STORED_MESSAGES)?;
     }
+    let small_excess = |bytes: u64, limit: u64| if bytes > limit { bytes - limit + SPARE_BYTES } else { 0 };
     let bytes: u64 = all.iter().map(|class| class.bytes).sum();
     free(db, group, &[Class::Hidden], excess(all[Class::Hidden as usize].bytes, MAX_HIDDEN_BYTES), i64::MIN)?;
-    free(db, group, &LEAST_VALUABLE_FIRST, excess(bytes, MAX_GROUP_BYTES), i64::MIN)?;
+    free(db, group, &LEAST_VALUABLE_FIRST, small_excess(bytes, MAX_GROUP_BYTES), i64::MIN)?;
     let is_invitation =
         "SELECT 1 FROM conversations, identity WHERE group_id = ?1 AND is_invitation AND asks";
     if db.prepare_cached(is_invitation)?.exists([group.key()])? {
@@ -85,7 +100,7 @@ pub(super) fn enforce(db: &Connection, group: &AnyGroupId, added: usize) -> Resu
     if bytes % TOTAL_INTERVAL <= added as u64 + ROW_BYTES {
         let sizes =
             "SELECT group_id, sum(bytes) AS size, -(1 << 62) AS stay_seq FROM usage GROUP BY group_id";
-        free_largest(db, sizes, |bytes| excess(bytes, MAX_TOTAL_BYTES))?;
+        free_largest(db, sizes, |bytes| small_excess(bytes, MAX_TOTAL_BYTES))?;
     }
     Ok(())
 }
@@ -176,11 +191,27 @@ fn free(
 
 /// Keeps the newest `kept` messages of each class, and own ones that may have to be sent again. Returns how many it has deleted.
 pub(crate) fn keep_newest(db: &Connection, group: &AnyGroupId, kept: u64) -> Result<usize, StoreError> {
+    let mut budget = Budget::UNLIMITED;
+    trim(db, group, kept, &mut budget)
+}
+
+/// Like [`keep_newest`], as far as the budget goes.
+pub(super) fn trim(
+    db: &Connection,
+    group: &AnyGroupId,
+    kept: u64,
+    budget: &mut Budget,
+) -> Result<usize, StoreError> {
     let (all, mut deleted) = (usage(db, group)?, 0);
     for class in LEAST_VALUABLE_FIRST {
         let surplus = all[class as usize].count.saturating_sub(kept);
-        if surplus > 0 {
-            deleted += delete(db, group, class, &least_needed(db, group, class, surplus, i64::MIN)?)?;
+        // Hidden rows are ranked all together, and have no words in the search index.
+        let is_whole = class == Class::Hidden;
+        let count = if is_whole { surplus } else { surplus.min(budget.max_rows().unsigned_abs()) };
+        if count > 0 {
+            let mut oldest = least_needed(db, group, class, count, i64::MIN)?;
+            oldest.retain(|message| is_whole || budget.take(message.size));
+            deleted += delete(db, group, class, &oldest)?;
         }
     }
     Ok(deleted)

@@ -3,7 +3,7 @@
 
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{GroupRecord, bounds, rows, search, timeline, unread};
+use super::{GroupRecord, bounds, rows, search, tasks, timeline, unread};
 use crate::model::{AnyGroupId, StoreError, timeline::direct::Pair};
 
 /// A group's row.
@@ -46,8 +46,8 @@ pub(crate) fn read(db: &Connection, group: &AnyGroupId) -> Result<Summary, Store
 
 fn ensure(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
     let insert = "INSERT OR IGNORE INTO conversations (group_id, since_ms) VALUES (?1, ?2)";
-    db.prepare_cached(insert)?.execute(params![group.key(), timeline::now_ms()])?;
-    Ok(())
+    let is_new = db.prepare_cached(insert)?.execute(params![group.key(), timeline::now_ms()])? > 0;
+    if is_new { tasks::finish_forgetting(db, group) } else { Ok(()) }
 }
 
 fn groups(
@@ -151,7 +151,11 @@ pub(super) fn note_record(
         name,
         version.unwrap_or_default()
     ])?;
-    if changed > 0 && !record.unconfirmed { search::admit(db, group) } else { Ok(()) }
+    if changed == 0 {
+        return Ok(());
+    }
+    tasks::finish_forgetting(db, group)?;
+    if record.unconfirmed { Ok(()) } else { search::admit(db, group) }
 }
 
 /// This device has been invited. What it has of the group until now is history, which the answer to the invitation does not touch. What has
@@ -162,7 +166,7 @@ pub(crate) fn begin_stay(db: &Connection, group: &AnyGroupId) -> Result<(), Stor
         "UPDATE conversations SET stay_seq = ?2, stay_bytes = ?3,
              stay_position = (SELECT coalesce(max(position), 0) FROM changes WHERE group_id = ?1)
          WHERE group_id = ?1 AND NOT (is_invitation AND (SELECT asks FROM identity))",
-        params![group.key(), rows::numbers(db, group)?.1.max(0), timeline::clamp(bounds::bytes(db, group)?)],
+        params![group.key(), rows::highest_number(db, group)?, timeline::clamp(bounds::bytes(db, group)?)],
     )?;
     Ok(())
 }

@@ -82,7 +82,7 @@ pub(crate) fn delivered_as(db: &Connection, unsent: &Message) -> Result<Option<R
 /// Makes sure that [`delivered_as`] still finds a post after it is retried. If the site's answer was lost, only the failed item knows.
 pub(crate) fn note_delivered(db: &Connection, failed: &Message) -> Result<(), StoreError> {
     if rows::find(db, &failed.group, &failed.header.id)?.is_none() {
-        let number = rows::numbers(db, &failed.group)?.0.min(0) - 1;
+        let number = rows::lowest_number(db, &failed.group)? - 1;
         db.execute(
             "INSERT INTO messages (group_id, seq, epoch, sender, body, item_id, kind, erased, is_void) VALUES (?1, ?2, 0, ?3, x'', ?4, 5, 4, 1)",
             params![failed.group.key(), number, failed.sender, failed.header.id.0],

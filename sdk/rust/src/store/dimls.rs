@@ -5,7 +5,9 @@ use rusqlite::{Connection, params};
 use serde::Deserialize;
 
 use super::{
-    Rank, changes, rows,
+    Rank,
+    budget::Budget,
+    changes, rows,
     timeline::{self, NewRow},
     uint::Uint,
 };
@@ -36,7 +38,8 @@ pub(crate) fn add_to_timeline(
     message: &StreamMessage<'_>,
 ) -> Result<(), StoreError> {
     let (group, sender) = (AnyGroupId::Dimls(*dgroup), message.sender);
-    let (id, number) = (MessageId::of_number(b"dimls", sender, message.seq), last_number(db, &group)? + 1);
+    let (id, number) =
+        (MessageId::of_number(b"dimls", sender, message.seq), rows::highest_number(db, &group)? + 1);
     let row = NewRow {
         epoch: timeline::clamp(message.epoch),
         is_quiet: message.flags.has(Flags::QUIET),
@@ -54,10 +57,6 @@ pub(crate) fn add_to_timeline(
     timeline::insert(db, &group, &row).map(drop)
 }
 
-fn last_number(db: &Connection, group: &AnyGroupId) -> Result<i64, StoreError> {
-    Ok(rows::numbers(db, group)?.1.max(0))
-}
-
 /// Adds the item for a removed device, behind the messages that have arrived so far. A person's devices are removed one after the other, and
 /// make one item.
 pub(crate) fn add_removal(
@@ -67,7 +66,7 @@ pub(crate) fn add_removal(
     by: &[u8],
 ) -> Result<(), StoreError> {
     let group = AnyGroupId::Dimls(*dgroup);
-    let (position, person) = (last_number(db, &group)?, person_of(member));
+    let (position, person) = (rows::highest_number(db, &group)?, person_of(member));
     let is_known = "SELECT 1 FROM changes WHERE group_id = ?1 AND position = ?2 AND subject = ?3";
     if db.prepare_cached(is_known)?.exists(params![group.key(), position, person])? {
         return Ok(());
@@ -100,6 +99,23 @@ pub(super) fn erase_message(db: &Connection, dgroup: &DgroupId, number: u64) -> 
     Ok(())
 }
 
+/// Deletes the copies that the session of a forgotten group had, as far as the budget goes.
+pub(super) fn erase_messages(
+    db: &Connection,
+    dgroup: &DgroupId,
+    budget: &mut Budget,
+) -> Result<(), StoreError> {
+    if !has_table(db)? {
+        return Ok(());
+    }
+    let oldest = "SELECT key, length(value) FROM dimls_records WHERE dgroup = ?1 AND part = ?2 ORDER BY key";
+    if let Some(last) = budget.take_rows::<Vec<u8>>(db, oldest, params![dgroup.0, MESSAGES])?.last() {
+        let delete = "DELETE FROM dimls_records WHERE dgroup = ?1 AND part = ?2 AND key <= ?3";
+        db.prepare_cached(delete)?.execute(params![dgroup.0, MESSAGES, last])?;
+    }
+    Ok(())
+}
+
 /// A session's copy of a message, in a file older than version 11.
 #[derive(Deserialize)]
 struct OldMessage {
@@ -111,16 +127,46 @@ struct OldMessage {
     body: Vec<u8>,
 }
 
-/// Gives the DiMLS groups of a file older than version 11 their timelines, with everything read.
-pub(super) fn copy_messages_to_timeline(db: &Connection) -> Result<(), StoreError> {
+/// An upper bound for the number of the sessions' copies: the sum of their highest numbers.
+pub(super) fn estimate_messages(db: &Connection) -> Result<i64, StoreError> {
     if !has_table(db)? {
-        return Ok(());
+        return Ok(0);
     }
-    let mut query =
-        db.prepare("SELECT dgroup, key, value FROM dimls_records WHERE part = ?1 ORDER BY dgroup, key")?;
-    let mut rows = query.query([MESSAGES])?;
-    while let Some(row) = rows.next()? {
-        let old = serde_json::from_slice(&row.get::<_, Vec<u8>>(2)?);
+    let mut query = db.prepare(
+        "WITH RECURSIVE ids (id) AS (
+             SELECT min(dgroup) FROM dimls_records
+             UNION ALL SELECT (SELECT min(dgroup) FROM dimls_records WHERE dgroup > id) FROM ids WHERE id NOT NULL)
+         SELECT (SELECT max(key) FROM dimls_records WHERE dgroup = id AND part = ?1) FROM ids",
+    )?;
+    let highest = query.query_map([MESSAGES], |row| Ok(row.get(0).map_or(0, u64::from_be_bytes)))?;
+    Ok(timeline::clamp(highest.collect::<Result<Vec<_>, _>>()?.into_iter().fold(0, u64::saturating_add)))
+}
+
+/// What adding a message to a timeline costs apart from its size.
+const COPY_BYTES: usize = 512;
+
+/// Gives the DiMLS groups of a file older than version 11 their timelines, with everything read. It continues behind the group and key in
+/// `cursor`, as far as the budget goes. Returns how many messages it has copied.
+pub(super) fn copy_messages_to_timeline(
+    db: &Connection,
+    cursor: &mut (Vec<u8>, Vec<u8>),
+    budget: &mut Budget,
+) -> Result<i64, StoreError> {
+    if !has_table(db)? {
+        return Ok(0);
+    }
+    // With `+`, SQLite seeks to the cursor.
+    let mut query = db.prepare(
+        "SELECT dgroup, key, value FROM dimls_records WHERE (dgroup, part, key) > (?2, ?1, ?3) AND +part = ?1 ORDER BY dgroup, part, key",
+    )?;
+    let (mut rows, mut count) = (query.query(params![MESSAGES, cursor.0, cursor.1])?, 0);
+    while !budget.is_spent()
+        && let Some(row) = rows.next()?
+    {
+        let value: Vec<u8> = row.get(2)?;
+        budget.take(value.len() + COPY_BYTES);
+        (*cursor, count) = ((row.get(0)?, row.get(1)?), count + 1);
+        let old = serde_json::from_slice(&value);
         let OldMessage { sender, seq, epoch, body } =
             old.map_err(|e| StoreError::damaged("a DiMLS message", e))?;
         let (number, flags) = (u64::from_be_bytes(row.get(1)?), Flags::default());
@@ -130,8 +176,11 @@ pub(super) fn copy_messages_to_timeline(db: &Connection) -> Result<(), StoreErro
             &StreamMessage { number, sender: &sender, seq, epoch, body: &body, flags, item: None },
         )?;
     }
-    db.execute("UPDATE messages SET is_unread = 0, stored_ms = 0 WHERE is_unread", [])?;
-    Ok(())
+    db.execute(
+        "UPDATE messages INDEXED BY unread_messages SET is_unread = 0, stored_ms = 0 WHERE is_unread",
+        [],
+    )?;
+    Ok(count)
 }
 
 pub(crate) fn has_table(db: &Connection) -> Result<bool, rusqlite::Error> {

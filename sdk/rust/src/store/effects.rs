@@ -46,6 +46,15 @@ pub(super) fn apply(rows: &Rows<'_>, message: &Message) -> Result<(), StoreError
         update(rows.db, message, "target = ?3", target.0)?;
     }
     reconcile(rows, &target)?;
+    limit_actions(rows.db, message, &target)
+}
+
+/// Erases the oldest actions of a message's kind and sender that are about `target`, beyond the limit.
+pub(super) fn limit_actions(
+    db: &Connection,
+    message: &Message,
+    target: &MessageId,
+) -> Result<(), StoreError> {
     let which = "INDEXED BY messages_by_target WHERE group_id = ?1 AND target = ?2 AND kind = ?3 AND sender = ?4 AND erased = 0
                  AND (kind != 3 OR place = 1) ORDER BY position DESC, seq DESC LIMIT -1 OFFSET ?5";
     let values = params![
@@ -55,9 +64,7 @@ pub(super) fn apply(rows: &Rows<'_>, message: &Message) -> Result<(), StoreError
         message.sender,
         MAX_ACTIONS_PER_DEVICE as u32
     ];
-    rows::select(rows.db, which, values)?
-        .iter()
-        .try_for_each(|surplus| erase(rows.db, surplus, Erased::Useless))
+    rows::select(db, which, values)?.iter().try_for_each(|surplus| erase(db, surplus, Erased::Useless))
 }
 
 /// A removed member's post stays readable as it arrived, outside the timeline, until that member takes it back.

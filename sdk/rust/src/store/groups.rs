@@ -12,8 +12,9 @@ use super::{
     namespace,
     outbox::{self, OutboxItem},
     records::{self, GroupRecord},
+    tasks,
 };
-use crate::model::{StoreError, Values};
+use crate::model::{HistoryTask, StoreError, Values};
 
 /// The stored data of a group that an operation can change.
 #[derive(Debug, Clone)]
@@ -85,11 +86,15 @@ impl Store {
 
     /// Deletes a group and all of its data.
     pub fn delete_group(&mut self, group: &GroupId) -> Result<(), StoreError> {
-        self.transaction(|tx| delete(tx, group))
+        self.transaction(|tx| delete(tx, group))?;
+        while tasks::next(self.db(), &[HistoryTask::Forget], &[])?.is_some() {
+            self.transaction(|tx| tasks::step(tx, HistoryTask::Forget, &[]))?;
+        }
+        Ok(())
     }
 }
 
-/// Forgets a group with everything that belongs to it.
+/// Forgets a group with everything that belongs to it. Its messages are hidden at once, and erased by a [task](tasks).
 pub(crate) fn delete(db: &Connection, group: &GroupId) -> Result<(), StoreError> {
     delete_state(db, group)?;
     super::timeline::forget(db, &group.into())
@@ -151,7 +156,8 @@ pub(crate) fn write_record(db: &Connection, group: &GroupId, record: &GroupRecor
          ON CONFLICT (group_id) DO UPDATE SET record = excluded.record",
     )?;
     put.execute(params![group.as_bytes(), bytes])?;
-    super::conversations::note_record(db, &group.into(), record)
+    // A forgotten group keeps its record only to send its request to leave, and has no timeline.
+    if record.is_forgotten { Ok(()) } else { super::conversations::note_record(db, &group.into(), record) }
 }
 
 /// Writes a group back. Returns what is stored of it then.
@@ -163,7 +169,7 @@ pub(crate) fn write(
     let GroupUpdate { old, record, values, secrets, outbox, messages } = update;
     write_record(db, group, record)?;
     outbox::write(db, &group.into(), old.as_ref().map_or(&[], |old| &old.outbox), outbox)?;
-    messages::write(db, group, messages)?;
+    messages::write(db, group, if record.is_forgotten { &[] } else { messages })?;
     let namespace = follow_state(db, group, old.as_ref().and_then(|old| old.namespace), record.held_state())?;
     let (mut stored_values, mut stored_secrets) =
         old.filter(|old| old.namespace == namespace).map(|old| (old.values, old.secrets)).unwrap_or_default();

@@ -57,6 +57,7 @@ impl Store {
         let end = query.query_row(before, |row| Ok((row.get(0)?, row.get(1)?))).optional()?;
         let (position, seq): (i64, i64) = end.unwrap_or((i64::MAX, i64::MAX));
         let mut page = self.select_messages(
+            group,
             "INDEXED BY messages_by_position WHERE group_id = ?1 AND (position, seq) < (?2, ?3) AND seq > 0 AND (erased = 0 OR (erased = 3 AND ?5 = 1)) AND kind <= ?5
              ORDER BY position DESC, seq DESC LIMIT ?4",
             params![group.as_bytes(), position, seq, i64::try_from(max).unwrap_or(i64::MAX), kind as u8],

@@ -4,9 +4,11 @@ use group_log::{EntryId, GroupId, flags::Flags};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
-    OutboxItem, OutboxKind, Rank, Store, backlogs, bounds, history,
+    OutboxItem, OutboxKind, Rank, Store, backlogs, bounds,
+    budget::Budget,
+    history,
     outbox::Special,
-    rows,
+    rows, tasks,
     timeline::{self, NewRow},
     uint::{Uint, signed},
 };
@@ -102,6 +104,7 @@ impl Store {
         let (after, max) =
             (i64::try_from(after_seq).unwrap_or(i64::MAX), i64::try_from(max).unwrap_or(i64::MAX));
         self.select_messages(
+            group,
             "WHERE group_id = ?1 AND seq > ?2 AND (erased = 0 OR (erased = 3 AND ?4 = 1)) AND kind <= ?4 ORDER BY seq LIMIT ?3",
             params![group.as_bytes(), after, max, kind as u8],
         )
@@ -109,6 +112,9 @@ impl Store {
 
     /// The id of the message with this number, if it has one.
     pub(crate) fn message_id(&self, group: &GroupId, seq: u64) -> Result<Option<MessageId>, StoreError> {
+        if self.is_forgotten(group)? {
+            return Ok(None);
+        }
         let mut query = self.db().prepare_cached(
             "SELECT iif(message_id IS NULL AND kind = 0, NULL, coalesce(item_id, message_id)) FROM messages WHERE group_id = ?1 AND seq = ?2",
         )?;
@@ -123,11 +129,14 @@ impl Store {
         id: &MessageId,
     ) -> Result<Option<StoredMessage>, StoreError> {
         let which = format!("WHERE {} AND seq > 0 AND erased = 0 LIMIT 1", rows::WITH_ID);
-        Ok(self.select_messages(&which, params![group.as_bytes(), id.0])?.pop())
+        Ok(self.select_messages(group, &which, params![group.as_bytes(), id.0])?.pop())
     }
 
     /// When the log accepted the message with this number, if that is known.
     pub(crate) fn accepted_ms(&self, group: &GroupId, seq: u64) -> Result<Option<u64>, StoreError> {
+        if self.is_forgotten(group)? {
+            return Ok(None);
+        }
         let mut query =
             self.db().prepare_cached("SELECT accepted_ms FROM messages WHERE group_id = ?1 AND seq = ?2")?;
         let at =
@@ -135,11 +144,19 @@ impl Store {
         Ok(at.optional()?.flatten().map(u64::from))
     }
 
+    fn is_forgotten(&self, group: &GroupId) -> Result<bool, StoreError> {
+        tasks::is_forgotten(self.db(), &group.into())
+    }
+
     pub(super) fn select_messages(
         &self,
+        group: &GroupId,
         which: &str,
         params: impl Params,
     ) -> Result<Vec<StoredMessage>, StoreError> {
+        if self.is_forgotten(group)? {
+            return Ok(Vec::new());
+        }
         let mut query = self.db().prepare_cached(&format!(
             "SELECT seq, epoch, sender, item, body, place, log_seq, entry_id FROM messages {which}",
         ))?;
@@ -156,6 +173,9 @@ impl Store {
 
     /// Where the message is that had this number in the outbox: its entry and epoch.
     pub fn sent_message(&self, group: &GroupId, item: u64) -> Result<Option<(u64, u64)>, StoreError> {
+        if self.is_forgotten(group)? {
+            return Ok(None);
+        }
         let mut query = self.db().prepare_cached(
             "SELECT seq, epoch FROM messages WHERE group_id = ?1 AND item = ?2 ORDER BY seq DESC LIMIT 1",
         )?;
@@ -166,9 +186,10 @@ impl Store {
             .optional()?)
     }
 
-    /// Deletes the messages of a group but the newest `kept`, and own ones that may have to be sent again. Returns how many.
-    pub(crate) fn keep_messages(&mut self, group: &AnyGroupId, kept: u64) -> Result<usize, StoreError> {
-        self.transaction(|tx| bounds::keep_newest(tx, group, kept))
+    /// Deletes one step of a group's messages beyond the newest `kept`, but no own ones that may have to be sent again. Returns how many.
+    pub(crate) fn trim_messages(&mut self, group: &AnyGroupId, kept: u64) -> Result<usize, StoreError> {
+        let mut budget = Budget::ERASE;
+        self.transaction(|tx| bounds::trim(tx, group, kept, &mut budget))
     }
 
     /// Deletes the messages of a group up to and including entry `up_to_seq`.
@@ -290,20 +311,4 @@ pub(crate) fn end_provisional(
     history::settle_unseen(db, group, log_seq, rank, false)?;
     backlogs::forget_up_to(db, group, u64::MAX)?;
     Ok(items)
-}
-
-/// Gives ids to the messages of a file older than version 8, as far as their entries are known. Undecided ones need them to be settled.
-pub(super) fn add_missing_ids(db: &Connection) -> Result<(), StoreError> {
-    let mut query =
-        db.prepare("SELECT group_id, seq, sender, entry_id FROM messages WHERE length(entry_id) = 32")?;
-    let rows = query.query_map([], |row| {
-        let id = MessageId::new(&row.get::<_, Vec<u8>>(2)?, &EntryId(row.get(3)?));
-        Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, i64>(1)?, id))
-    })?;
-    let mut update =
-        db.prepare("UPDATE messages SET message_id = ?3, item_id = NULL WHERE group_id = ?1 AND seq = ?2")?;
-    for (group, seq, id) in rows.collect::<Result<Vec<_>, _>>()? {
-        update.execute(params![group, seq, id.0])?;
-    }
-    Ok(())
 }

@@ -13,6 +13,7 @@ pub(crate) mod admins;
 pub(crate) mod backlogs;
 pub(crate) mod bounds;
 pub(crate) mod branch_entries;
+mod budget;
 pub(crate) mod changes;
 pub(crate) mod conversations;
 pub(crate) mod deletions;
@@ -26,6 +27,7 @@ mod fork;
 pub(crate) mod groups;
 pub(crate) mod history;
 mod identity;
+pub(crate) mod imports;
 pub(crate) mod intents;
 pub(crate) mod journal;
 pub(crate) mod known_keys;
@@ -33,6 +35,7 @@ pub(crate) mod late;
 #[cfg(unix)]
 mod lock;
 pub(crate) mod messages;
+mod migration;
 pub(crate) mod mutes;
 pub(crate) mod namespace;
 pub(crate) mod notices;
@@ -50,6 +53,7 @@ pub(crate) mod search;
 mod shared;
 #[cfg(unix)]
 mod snapshot;
+pub(crate) mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod timeline;
@@ -59,6 +63,7 @@ mod uint;
 pub(crate) mod unread;
 pub(crate) mod uploads;
 mod version_12;
+mod version_8;
 mod version_9;
 #[cfg(unix)]
 mod vfs;
@@ -72,6 +77,8 @@ use std::{
 
 use rusqlite::{Connection, OpenFlags, TransactionBehavior, config::DbConfig};
 
+#[doc(hidden)]
+pub use self::migration::Opening;
 pub use self::{
     branch_entries::Verdict,
     fork::{Again, ForkRecord, OwedRemoval},
@@ -127,15 +134,27 @@ pub(crate) enum Durability {
     Deferred,
 }
 
+impl Opening {
+    /// Like [`Store::open_within`], but leaves the migration to the caller.
+    pub fn plain(path: &Path, wait: Duration) -> Result<Opening, StoreError> {
+        Store::open_unmigrated(path, wait).map(Opening)
+    }
+}
+
 impl Store {
     /// Opens the state file at `path`, or makes a new one that only its owner can read. Waits up to
-    /// [`STATE_FILE_WAIT`] for another process that uses the file.
+    /// [`STATE_FILE_WAIT`] for another process that uses the file. A file of an older version is migrated, which continues where an
+    /// earlier attempt has ended.
     pub fn open(path: &Path) -> Result<Store, StoreError> {
         Store::open_within(path, STATE_FILE_WAIT)
     }
 
     /// Like [`open`](Store::open), with another time to wait.
     pub fn open_within(path: &Path, wait: Duration) -> Result<Store, StoreError> {
+        Opening::plain(path, wait)?.finish(drop).map_err(|error| error.named(path))
+    }
+
+    fn open_unmigrated(path: &Path, wait: Duration) -> Result<Store, StoreError> {
         let (_lock, db) = connect(path, wait)?;
         #[cfg(unix)]
         let owner = owner::Owner::of(path, _lock)?;
@@ -152,7 +171,7 @@ impl Store {
             use_rollback_journal(&db)?;
         }
         // First, so that another program's database is not switched to a write-ahead log.
-        schema::migrate(&mut db).map_err(|error| error.named(path))?;
+        migration::begin(&mut db).map_err(|error| error.named(path))?;
         if cfg!(target_family = "wasm") {
             return Ok(Store::without_wal(db));
         }
@@ -163,7 +182,7 @@ impl Store {
     pub fn in_memory() -> Result<Store, StoreError> {
         let mut db = Connection::open_in_memory()?;
         configure(&db, Duration::ZERO)?;
-        schema::migrate(&mut db)?;
+        migration::run(&mut db)?;
         Ok(Store::without_wal(db))
     }
 

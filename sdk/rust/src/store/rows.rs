@@ -2,7 +2,7 @@
 
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
-use super::{conversations, timeline::clamp};
+use super::{conversations, tasks, timeline::clamp};
 use crate::model::{
     AnyGroupId, MessageId, StoreError,
     timeline::{Erased, Header, Kind, Message, Reference, Stage},
@@ -63,6 +63,9 @@ pub(super) fn select(db: &Connection, which: &str, params: impl Params) -> Resul
 
 /// The message with this local number, with its body.
 pub(crate) fn numbered(db: &Connection, group: &AnyGroupId, seq: i64) -> Result<Option<Message>, StoreError> {
+    if tasks::is_forgotten(db, group)? {
+        return Ok(None);
+    }
     Ok(query(db, "body", "WHERE group_id = ?1 AND seq = ?2", params![group.key(), seq])?.pop())
 }
 
@@ -107,13 +110,15 @@ pub(crate) fn has_content(
 /// The messages of a conversation. In a direct conversation, a message can refer to one in another of its groups.
 pub(crate) struct Rows<'a> {
     pub(crate) db: &'a Connection,
-    /// The last one takes new messages.
+    /// The last one takes new messages. Empty while the messages of a forgotten group wait to be erased.
     pub(crate) groups: Vec<AnyGroupId>,
 }
 
 impl<'a> Rows<'a> {
     pub(crate) fn of(db: &'a Connection, group: &AnyGroupId) -> Result<Self, StoreError> {
-        Ok(Rows { db, groups: conversations::parts(db, group)? })
+        let groups =
+            if tasks::is_forgotten(db, group)? { Vec::new() } else { conversations::parts(db, group)? };
+        Ok(Rows { db, groups })
     }
 
     pub(crate) fn find(&self, id: &MessageId) -> Result<Option<Message>, StoreError> {
@@ -218,10 +223,17 @@ pub(crate) fn all(db: &Connection, group: &AnyGroupId) -> Result<Vec<Message>, S
     select(db, which, [group.key()])
 }
 
-/// The lowest and the highest local number, or 0.
-pub(crate) fn numbers(db: &Connection, group: &AnyGroupId) -> Result<(i64, i64), StoreError> {
+/// The highest local number, or 0 if none is higher.
+pub(super) fn highest_number(db: &Connection, group: &AnyGroupId) -> Result<i64, StoreError> {
+    let mut query = db.prepare_cached("SELECT coalesce(max(seq), 0) FROM messages WHERE group_id = ?1")?;
+    Ok(query.query_row([group.key()], |row| row.get::<_, i64>(0))?.max(0))
+}
+
+/// The lowest local number that is used or that an import has reserved, or 0 if none is lower.
+pub(super) fn lowest_number(db: &Connection, group: &AnyGroupId) -> Result<i64, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT coalesce((SELECT min(seq) FROM messages WHERE group_id = ?1), 0), coalesce((SELECT max(seq) FROM messages WHERE group_id = ?1), 0)",
+        "SELECT min(0, coalesce((SELECT min(seq) FROM messages WHERE group_id = ?1), 0),
+                       coalesce((SELECT min(first_number) FROM import_parts WHERE group_id = ?1), 0))",
     )?;
-    Ok(query.query_row([group.key()], |row| Ok((row.get(0)?, row.get(1)?)))?)
+    Ok(query.query_row([group.key()], |row| row.get(0))?)
 }

@@ -1,6 +1,6 @@
 //! Tables and their versions.
 
-use rusqlite::{Connection, TransactionBehavior};
+use rusqlite::Connection;
 
 use crate::model::StoreError;
 
@@ -8,7 +8,9 @@ use crate::model::StoreError;
 const APPLICATION_ID: i32 = 0x4343_4454;
 
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
-const VERSIONS: [&str; 16] = [
+///
+/// A script has to take the same time for any history. Those up to version 13 do not, so [`migration`](super::migration) runs them on empty tables.
+pub(super) const VERSIONS: [&str; 17] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -410,52 +412,53 @@ const VERSIONS: [&str; 16] = [
         PRIMARY KEY (group_id, member)
     );
     ",
+    "
+    -- See store::tasks. An import has no group, and its `is_ready` is 0 while its parts arrive, and NULL once it is cancelled.
+    CREATE TABLE tasks (
+        id INTEGER PRIMARY KEY AUTOINCREMENT,
+        kind INTEGER NOT NULL,
+        group_id BLOB,
+        kept INTEGER,
+        is_ready INTEGER,
+        UNIQUE (kind, group_id)
+    );
+    CREATE TABLE progress (kind INTEGER PRIMARY KEY, steps INTEGER NOT NULL DEFAULT 0, done INTEGER NOT NULL DEFAULT 0, total INTEGER NOT NULL);
+    -- See store::imports. The messages of a part get the numbers from `first_number` up to before `end_number`.
+    CREATE TABLE import_parts (
+        id INTEGER PRIMARY KEY,
+        task INTEGER NOT NULL,
+        group_id BLOB NOT NULL,
+        first_number INTEGER NOT NULL,
+        end_number INTEGER NOT NULL,
+        part BLOB NOT NULL
+    );
+    CREATE INDEX import_parts_by_task ON import_parts (task);
+    CREATE INDEX import_parts_by_group ON import_parts (group_id, first_number);
+    ",
 ];
+
+pub(super) const NEWEST: i32 = VERSIONS.len() as i32;
 
 /// Returns the file's version. Fails if the file belongs to another application or to a newer program.
 pub(super) fn check(db: &Connection) -> Result<i32, StoreError> {
     let version: i32 = db.pragma_query_value(None, "user_version", |row| row.get(0))?;
     let application: i32 = db.pragma_query_value(None, "application_id", |row| row.get(0))?;
     let tables: i64 = db.query_row("SELECT count(*) FROM sqlite_master", [], |row| row.get(0))?;
-    let known = VERSIONS.len() as i32;
     if application != APPLICATION_ID && (application != 0 || version != 0 || tables != 0) {
         return Err(StoreError::Foreign { expected: APPLICATION_ID, got: application });
     }
-    if version > known {
-        return Err(StoreError::NewerSchema { known, got: version });
+    if version > NEWEST {
+        return Err(StoreError::NewerSchema { known: NEWEST, got: version });
     }
     Ok(version)
 }
 
-/// Brings the file to the newest version.
-pub(super) fn migrate(db: &mut Connection) -> Result<(), StoreError> {
-    let tx = db.transaction_with_behavior(TransactionBehavior::Exclusive)?;
-    let (version, known) = (check(&tx)?, VERSIONS.len() as i32);
-    for script in VERSIONS.iter().skip(version.max(0) as usize) {
-        tx.execute_batch(script)?;
-    }
-    if version < 8 {
-        super::messages::add_missing_ids(&tx)?;
-    }
-    if version < 11 {
-        super::dimls::copy_messages_to_timeline(&tx)?;
-    }
-    if version < 9 {
-        super::version_9::move_intents(&tx)?;
-    }
-    if (1..12).contains(&version) {
-        super::version_12::migrate(&tx)?;
-    }
-    if version != known {
-        tx.pragma_update(None, "application_id", APPLICATION_ID)?;
-        write_version(&tx)?;
-    }
-    tx.commit()?;
-    Ok(())
+pub(super) fn write_application_id(db: &Connection) -> Result<(), StoreError> {
+    Ok(db.pragma_update(None, "application_id", APPLICATION_ID)?)
 }
 
 pub(super) fn write_version(db: &Connection) -> Result<(), StoreError> {
-    Ok(db.pragma_update(None, "user_version", VERSIONS.len() as i32)?)
+    Ok(db.pragma_update(None, "user_version", NEWEST)?)
 }
 
 #[cfg(test)]
@@ -474,7 +477,7 @@ mod tests {
                VALUES (x'01', 4, 1, x'61', 1, x''), (x'01', 7, 1, x'61', 2, x''), (x'01', 8, 1, x'62', NULL, x'');"#,
         )
         .unwrap();
-        migrate(&mut db).unwrap();
+        crate::store::migration::run(&mut db).unwrap();
         let mut query = db.prepare("SELECT record FROM groups ORDER BY group_id").unwrap();
         let records: Vec<Vec<u8>> =
             query.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect();

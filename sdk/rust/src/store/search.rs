@@ -63,6 +63,10 @@ pub(crate) fn index_batch(db: &Connection) -> Result<(), StoreError> {
     let mut bytes = 0;
     for message in rows::select(db, &format!("{UNINDEXED} ORDER BY seq DESC LIMIT ?1"), [INDEX_BATCH])? {
         let rows = Rows::of(db, &message.group)?;
+        if rows.groups.is_empty() {
+            effects::update(db, &message, "search_id = ?3", 0)?;
+            continue;
+        }
         // An edit is found at the time of the message that it edits.
         let target = message.header.target_id().map(|id| rows.find(&id)).transpose()?.flatten();
         if has_to_wait(db, &message)? && target.as_ref().map_or(Ok(true), |target| has_to_wait(db, target))? {

@@ -18,7 +18,7 @@ pub(crate) struct SharedStore(Arc<Inner>);
 
 struct Inner {
     state: Mutex<State>,
-    /// Held while the checkpoint waits for `state`. A mutex is not fair, so a busy client could otherwise keep it waiting.
+    /// Held by whoever waits for `state`. A mutex is not fair, so a thread that does one step after another could otherwise keep it.
     gate: Mutex<()>,
     is_lost: watch::Sender<bool>,
 }
@@ -45,8 +45,9 @@ impl SharedStore {
 
     /// Runs `work` with exclusive access to the store.
     pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Store) -> T) -> T {
-        drop(lock(&self.0.gate));
+        let gate = lock(&self.0.gate);
         let State { store, is_scheduled } = &mut *lock(&self.0.state);
+        drop(gate);
         let store = store.as_mut().expect("the store is taken only when this is dropped");
         let result = work(store);
         self.0.announce_loss(store);

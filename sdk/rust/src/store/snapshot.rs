@@ -24,7 +24,7 @@ use rsqlite_vfs::{VfsError, VfsErrorCode, VfsResult};
 use zeroize::Zeroizing;
 
 use super::{
-    Store, beside, configure, encrypted, schema,
+    Store, beside, configure, encrypted, migration,
     vfs::{self, Database, Part, failed},
 };
 use crate::model::{KeyError, StoreError};
@@ -100,7 +100,7 @@ impl Store {
             // The log starts over before it takes much memory, and the cache would only repeat what was written.
             db.pragma_update(None, "wal_autocheckpoint", 128)?;
             db.pragma_update(None, "cache_size", 128)?;
-            schema::migrate(&mut db).map(|()| db)
+            migration::run(&mut db).map(|()| db)
         };
         let mut store =
             Store::without_wal(open().map_err(|error| match snapshot.was_overtaken.load(Relaxed) {

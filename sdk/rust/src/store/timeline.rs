@@ -5,9 +5,11 @@ use rusqlite::{Connection, OptionalExtension, params};
 use service_kit::clock::SystemClock;
 
 use super::{
-    Rank, admins, bounds, conversations, deletions, effects,
+    Rank, admins, bounds,
+    budget::Budget,
+    conversations, deletions, effects,
     rows::{self, Rows},
-    unread,
+    tasks, unread,
 };
 use crate::{
     content::Expiration,
@@ -102,6 +104,7 @@ fn expires_too_late(new: &NewRow<'_>) -> bool {
 
 /// Stores a message, and applies the actions that concern it or that it is. Returns false if a message with its id was there already.
 pub(crate) fn insert(db: &Connection, group: &AnyGroupId, new: &NewRow<'_>) -> Result<bool, StoreError> {
+    tasks::finish_forgetting(db, group)?;
     let rows = Rows::of(db, group)?;
     let before_import = new.imported.map(|_| bounds::bytes(db, group)).transpose()?;
     let mut known = rows::find(db, group, &new.header.id)?;
@@ -304,7 +307,7 @@ pub(crate) fn decided(
 
 /// Keeps the id of a failed message that was queued again under a new one, as a hidden row that refers to that.
 pub(crate) fn note_new_id(db: &Connection, failed: &Message, new_id: &MessageId) -> Result<(), StoreError> {
-    let number = rows::numbers(db, &failed.group)?.0.min(0) - 1;
+    let number = rows::lowest_number(db, &failed.group)? - 1;
     db.execute(
         "INSERT OR IGNORE INTO messages (group_id, seq, epoch, sender, body, item_id, kind, target, erased) VALUES (?1, ?2, 0, ?3, x'', ?4, 5, ?5, 4)",
         params![failed.group.key(), number, failed.sender, failed.header.id.0, new_id.0],
@@ -356,15 +359,40 @@ pub(crate) fn next_expiry(db: &Connection) -> Result<Option<u64>, StoreError> {
     Ok(query.query_row([], |row| row.get::<_, Option<i64>>(0))?.map(i64::unsigned_abs))
 }
 
-/// Erases the messages that have expired, and starts the timers of those that were read. Returns the groups and ids of the former.
+/// The messages that were read and whose timers have not started, and those that have expired by `?1`.
+const TO_START: &str = "INDEXED BY expiring_after_reading WHERE expires_ms < 0 AND NOT is_unread";
+const EXPIRED: &str = "INDEXED BY expiring_messages WHERE expires_ms BETWEEN 0 AND ?1";
+/// Timers that one step starts.
+const TIMERS_PER_STEP: u32 = 512;
+
+/// One step of erasing the messages that have expired, and of starting the timers of those that were read. Returns the groups and ids of
+/// the former.
 pub(crate) fn expire(db: &Connection, now_ms: u64) -> Result<Vec<(AnyGroupId, MessageId)>, StoreError> {
-    let now = [clamp(now_ms)];
-    db.execute("UPDATE messages INDEXED BY expiring_after_reading SET expires_ms = ?1 - expires_ms WHERE expires_ms < 0 AND NOT is_unread", now)?;
-    let expired = rows::select(db, "WHERE expires_ms BETWEEN 0 AND ?1", now)?;
-    for message in &expired {
-        effects::erase_with_related(&Rows::of(db, &message.group)?, message, Erased::Expired)?;
+    let (now, mut budget, mut erased) = (clamp(now_ms), Budget::ERASE, Vec::new());
+    for read in rows::select(db, &format!("{TO_START} LIMIT ?1"), [TIMERS_PER_STEP])? {
+        effects::update(db, &read, "expires_ms = ?3 - expires_ms", now)?;
     }
-    Ok(expired.into_iter().map(|message| (message.group, message.header.id)).collect())
+    let expired = rows::select(db, &format!("{EXPIRED} LIMIT ?2"), [now, budget.max_rows()])?;
+    for message in expired.into_iter().take_while(|message| budget.take(message.size)) {
+        let rows = Rows::of(db, &message.group)?;
+        effects::erase_with_related(&rows, &message, Erased::Expired)?;
+        // A row that was erased for another reason would otherwise be due for ever.
+        if message.end().is_some() {
+            effects::update(db, &message, "expires_ms = ?3", None::<i64>)?;
+        }
+        if !rows.groups.is_empty() {
+            erased.push((message.group, message.header.id));
+        }
+    }
+    Ok(erased)
+}
+
+/// For how many messages [`expire`] has something to do, up to `limit`.
+pub(super) fn count_due(db: &Connection, now_ms: u64, limit: i64) -> Result<u64, StoreError> {
+    let mut query = db.prepare_cached(&format!(
+        "SELECT count(*) FROM (SELECT 1 FROM messages {EXPIRED} UNION ALL SELECT 1 FROM messages {TO_START} LIMIT ?2)"
+    ))?;
+    Ok(query.query_row([clamp(now_ms), limit], |row| row.get::<_, i64>(0))?.unsigned_abs())
 }
 
 /// The groups and outbox numbers of the queued and failed messages that have expired.
@@ -418,12 +446,11 @@ pub(crate) fn forget_stay(db: &Connection, group: &AnyGroupId) -> Result<bool, S
     Ok(deleted > 0)
 }
 
-/// Deletes a group's timeline.
+/// Deletes a group's timeline. Its messages are hidden at once, and erased by a [task](tasks).
 pub(crate) fn forget(db: &Connection, group: &AnyGroupId) -> Result<(), StoreError> {
+    tasks::queue_forgetting(db, group)?;
     let mut deleted = 0;
-    for table in
-        ["messages", "usage", "outbox", "changes", "departures", "backlogs", "admins", "conversations"]
-    {
+    for table in ["usage", "outbox", "changes", "departures", "backlogs", "admins", "conversations"] {
         deleted += db.execute(&format!("DELETE FROM {table} WHERE group_id = ?1"), [group.key()])?;
     }
     if deleted > 0 { count_erasure(db) } else { Ok(()) }

@@ -20,7 +20,7 @@ use rusqlite::{Connection, config::DbConfig};
 
 #[cfg(unix)]
 use super::owner::{Loss, Name};
-use super::{Durability, Store, beside, schema};
+use super::{Durability, Store, beside, migration, schema};
 use crate::model::StoreError;
 
 /// Ends the name of a plain state's log.
@@ -56,7 +56,7 @@ impl Store {
                 return Ok(Store::without_wal(db));
             }
             // SQLite creates the log at the next access.
-            schema::migrate(&mut db)?;
+            migration::begin(&mut db)?;
         }
         let io = |source| StoreError::File { path: state.to_owned(), source };
         let path = beside(&state.canonicalize().map_err(io)?, ending);

@@ -6,11 +6,11 @@ import type { Told } from "../events.js"
 import type { Group, NewGroup } from "../group.js"
 import { Lock } from "../lock.js"
 import { rightsOf } from "../people.js"
-import { stable } from "../snapshot.js"
+import { notify, stable } from "../snapshot.js"
 import { CoreGroup } from "./group.js"
 import { Pausable } from "./pausable.js"
 import { type Core, type News, type Tell, toError } from "./protocol.js"
-import type { ConnectionState, Conversation, EventKind, GroupState, Request } from "./types.js"
+import type { ConnectionState, Conversation, EventKind, GroupState, Request, TaskProgress } from "./types.js"
 import { WatchedConversations } from "./watching.js"
 
 export class Groups {
@@ -28,13 +28,16 @@ export class Groups {
   /** Events wait until the program that has opened the client could listen. */
   #early: Told[] | undefined = []
 
-  private constructor(id: string) {
+  private constructor(
+    id: string,
+    private readonly onProgress?: (progress: TaskProgress) => void,
+  ) {
     this.id = nameOf(toBytes(id))
     this.conversations = new WatchedConversations((groups) => this.request<Conversation[]>({ type: "conversations", groups }), this.report)
   }
 
-  static async open(id: string, open: (tell: Tell) => Promise<Core>): Promise<Groups> {
-    const groups = new Groups(id)
+  static async open(id: string, open: (tell: Tell) => Promise<Core>, onProgress?: (progress: TaskProgress) => void): Promise<Groups> {
+    const groups = new Groups(id, onProgress)
     groups.#core = new Pausable(() => open((news) => groups.#take(news)))
     await groups.#core.resume()
     await groups.#start().catch(async (error) => {
@@ -140,6 +143,7 @@ export class Groups {
   #take(news: News): void {
     if (news.type === "event") this.#convert(news.group === undefined ? undefined : this.#known(news.group), news.event)
     else if (news.type === "problem") this.#say(["problem", { error: toError(news.error) }])
+    else if (news.type === "progress") notify(() => this.onProgress?.(news.progress))
     else if (news.type === "restarted") this.#start().then(() => this.#noteChange(undefined), this.report)
     else {
       const group = this.#known(news.view.id)

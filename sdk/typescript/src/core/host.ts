@@ -11,6 +11,7 @@ import { Calls } from "./calls.js"
 import { instantiate } from "./instance.js"
 import { OPENING, pageKey } from "./layout.js"
 import { decodeOpening } from "./opening.js"
+import { Progress } from "./progress.js"
 import { type Core, closedError, OFFLINE, onlyReads, problem, type Tell, toError } from "./protocol.js"
 import type { Instance, Report } from "./runner.js"
 import { checked, openStored } from "./stored.js"
@@ -36,6 +37,7 @@ export class Host implements Core {
   readonly #store: OwnedState
   readonly #tell: Tell
   readonly #calls: Calls
+  readonly #progress = new Progress((progress) => this.#tell({ type: "progress", progress }))
   readonly #stopped = new AbortController()
   readonly #asked = new Map<number, Asked>()
   #instance: Instance | undefined
@@ -83,7 +85,7 @@ export class Host implements Core {
 
   async #open(options: ClientOptions): Promise<void> {
     const id = toBytes(clientIdOf(options))
-    const { size, changes } = await openStored(this.#store, id)
+    const { size, changes } = await openStored(this.#store, id, this.#progress.ofConversion)
     this.#unstored = new Map(changes)
     this.#isExisting = size > 0
     const settings = {
@@ -101,6 +103,7 @@ export class Host implements Core {
     this.#instance = await instantiate({ size, prefetched, read, report: (report) => this.#take(report) }, this.#stopped.signal)
     await this.#ask((number) => ({ type: "open", number, settings }), this.#isExisting)
     this.#isOpen = true
+    this.#progress.finish()
   }
 
   /** The core is in the middle of a step, and cannot do anything else until it has these pages. */
@@ -240,6 +243,7 @@ export class Host implements Core {
     if (output.type === "call") void this.#calls.make(output)
     else if (output.type === "cancel") this.#calls.cancel(output.call)
     else if (output.type === "consumed") this.#calls.consumed(output.call, output.messages)
+    else if (output.type === "progress") this.#progress.ofCore(output.progress)
     else if (isAnswer(output)) {
       const asked = this.#asked.get(output.number)
       this.#asked.delete(output.number)

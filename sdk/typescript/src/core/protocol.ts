@@ -3,7 +3,7 @@ import { ConcordatError } from "../error.js"
 import type { ErrorInfo, Output, Request } from "./types.js"
 
 /** What every tab learns. `restarted`: the core runs anew, in this tab or in another one. */
-export type News = Extract<Output, { type: "view" | "event" }> | { type: "problem"; error: ErrorInfo } | { type: "restarted" }
+export type News = Extract<Output, { type: "view" | "event" | "progress" }> | { type: "problem"; error: ErrorInfo } | { type: "restarted" }
 
 export type Call = Extract<Output, { type: "call" }>
 

@@ -19,7 +19,11 @@ const incomplete = (): ConcordatError =>
   new ConcordatError("STATE_DAMAGED", "a part of this state is missing: restore it from a copy, or begin with a new one")
 
 /** Returns the size of the database, and the changes that have to be stored before any others. */
-export async function openStored(store: Store, clientId: Uint8Array): Promise<{ size: number; changes: Change[] }> {
+export async function openStored(
+  store: Store,
+  clientId: Uint8Array,
+  onConverted?: (fraction: number) => void,
+): Promise<{ size: number; changes: Change[] }> {
   const identity: Change = ["identity", toBinary(IdentitySchema, create(IdentitySchema, { format: FORMAT, clientId, engine: "openmls" }))]
   const stored = await store.get("identity")
   if (!stored) {
@@ -34,13 +38,22 @@ export async function openStored(store: Store, clientId: Uint8Array): Promise<{ 
   if (!hasPages && format !== FORMAT_OF_BLOCKS) throw refuse(`has format ${format}, and this version reads up to ${FORMAT}: use a newer one`)
   if (!isEqual(owner, clientId)) throw refuse(`is that of ${nameOf(owner)}, not of ${nameOf(clientId)}: choose another state`)
   let head = hasPages ? decodeHead(await store.get(HEAD)) : { size: 0, pages: 0, records: 0 }
-  while (head && (await store.get(blockKey(head.size / BLOCK_BYTES)))) head = await migrateBatch(store, head, identity)
+  while (head && (await store.get(blockKey(head.size / BLOCK_BYTES)))) {
+    if (head.size > 0) onConverted?.(Math.min(head.size / sizeOfDatabase(checked(await store.get(pageKey(0)))), 1))
+    head = await migrateBatch(store, head, identity)
+  }
   if (!head?.size) throw incomplete()
   const changes = head.records > 0 ? await replay(store, head) : []
   return { size: head.size, changes: format === FORMATS.pagesWithoutOwner ? [identity, ...changes] : changes }
 }
 
 const blockKey = (number: number) => `block/${hexOf(number)}`
+
+/** SQLite's header has the size of its pages and their number. */
+function sizeOfDatabase(firstPage: Uint8Array): number {
+  const header = new DataView(firstPage.buffer, firstPage.byteOffset)
+  return header.getUint16(16) * header.getUint32(28)
+}
 
 /** Each write replaces the next blocks by pages, so a migration that is killed continues where it was. Older versions refuse it from the first. */
 async function migrateBatch(store: Store, before: Head, identity: Change): Promise<Head> {

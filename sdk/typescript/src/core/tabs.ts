@@ -9,6 +9,8 @@ import type { ErrorInfo, Request } from "./types.js"
 
 type Letter =
   | { type: "whoLeads" }
+  /** The tab that holds the lock is still opening the state. */
+  | { type: "opening" }
   | { type: "leads"; leader: string; client: string; isSealed?: boolean }
   | { type: "request"; id: string; leader: string; request: Request }
   /** From here on it may have an effect. */
@@ -19,13 +21,15 @@ type Letter =
 interface Asked {
   readonly request: Request
   isTaken: boolean
-  readonly timer: ReturnType<typeof setTimeout>
+  timer: ReturnType<typeof setTimeout>
+  giveUp(): void
   resolve(value: unknown): void
   reject(error: Error): void
 }
 
-/** So long is waited for the leading tab, which may have a large state to load. */
+/** So long may the tab that holds the lock be silent. Opening a large state can take any time. */
 const LEADER_WAIT_MS = 30_000
+const OPENING_INTERVAL_MS = 5000
 
 /** Part of the channel's name, so that tabs with incompatible versions of this package do not hear each other. */
 const PROTOCOL = 4
@@ -110,7 +114,8 @@ class Tab implements Core {
     const hold = async () => {
       if (signal.aborted) return
       this.#released = requested
-      await Promise.race([lead(), aborted(signal)])
+      const opening = setInterval(() => (this.#core ? clearInterval(opening) : this.#post({ type: "opening" })), OPENING_INTERVAL_MS)
+      await Promise.race([lead(), aborted(signal)]).finally(() => clearInterval(opening))
     }
     const requested: Promise<void> = navigator.locks.request(lockOf(this.state.name), { signal }, hold).catch(giveUp)
   }
@@ -130,8 +135,8 @@ class Tab implements Core {
         "STATE_IN_USE",
         `another tab holds the state ${this.state.name} and does not answer, or runs another version: close or reload that tab`,
       )
-      const timer = setTimeout(() => this.#settle(id)?.reject(unheard), LEADER_WAIT_MS)
-      this.#asked.set(id, { request, isTaken: false, timer, resolve, reject })
+      const giveUp = () => this.#settle(id)?.reject(unheard)
+      this.#asked.set(id, { request, isTaken: false, timer: setTimeout(giveUp, LEADER_WAIT_MS), giveUp, resolve, reject })
       if (this.#leader) this.#post({ type: "request", id, leader: this.#leader, request })
     })
   }
@@ -158,6 +163,8 @@ class Tab implements Core {
 
   #read(letter: Letter): void {
     if (this.#closed.signal.aborted) return
+    // A browser slows the timers of a page in the background down, but not the progress of its worker.
+    if (letter.type === "opening" || (letter.type === "news" && letter.news.type === "progress")) this.#keepWaiting()
     if (letter.type === "news") this.tell(letter.news)
     else if (letter.type === "leads") this.#follow(letter.leader, letter.client, letter.isSealed)
     else if (letter.type === "whoLeads") this.#core && this.#announce()
@@ -166,10 +173,17 @@ class Tab implements Core {
       const asked = this.#settle(letter.id)
       if (letter.failure) asked?.reject(toError(letter.failure))
       else asked?.resolve(letter.value)
-    } else {
+    } else if (letter.type === "taken") {
       const asked = this.#asked.get(letter.id)
       clearTimeout(asked?.timer)
       if (asked) asked.isTaken = true
+    }
+  }
+
+  #keepWaiting(): void {
+    for (const asked of this.#asked.values()) {
+      clearTimeout(asked.timer)
+      if (!asked.isTaken) asked.timer = setTimeout(asked.giveUp, LEADER_WAIT_MS)
     }
   }
 

@@ -504,6 +504,11 @@ outbox: number, };
  */
 export type GroupStatus = "joining" | "member" | "left" | "removed" | "closed" | "refused";
 
+/**
+ * Work whose duration depends on the size of the history. It runs in short steps, and continues after a restart.
+ */
+export type HistoryTask = "migration" | "forget" | "import" | "trim" | "expiry";
+
 export type Input = { "type": "open", number: number, settings: Settings, } | { "type": "request", number: number, request: Request, } | { "type": "answer", call: number, message: Uint8Array, } | { "type": "end", call: number, failure: CallFailure | undefined, };
 
 /**
@@ -626,7 +631,7 @@ export type Output = { "type": "call", call: number, path: string, message: Uint
 /**
  * The value of the header `concordat-device`.
  */
-device: string | undefined, } | { "type": "cancel", call: number, } | { "type": "consumed", call: number, messages: number, } | { "type": "reply", number: number, value: unknown, } | { "type": "failed", number: number, failure: ErrorInfo, } | { "type": "view", view: GroupState, } | { "type": "event", group: string | undefined, event: EventKind, };
+device: string | undefined, } | { "type": "cancel", call: number, } | { "type": "consumed", call: number, messages: number, } | { "type": "reply", number: number, value: unknown, } | { "type": "failed", number: number, failure: ErrorInfo, } | { "type": "view", view: GroupState, } | { "type": "event", group: string | undefined, event: EventKind, } | { "type": "progress", progress: TaskProgress, };
 
 /**
  * What a timeline needs to lay out a picture before it is downloaded. The sender has chosen all of its fields.
@@ -761,6 +766,23 @@ erases: boolean, outputs: Array<Output>,
  * When to step again, if nothing comes before.
  */
 timerMs: number | undefined, };
+
+/**
+ * How far a task has come. The last report of a task has `done` equal to `total`.
+ */
+export type TaskProgress = {
+/**
+ * The task.
+ */
+task: HistoryTask,
+/**
+ * The work that is done and stored, in the unit of `total`.
+ */
+done: number,
+/**
+ * An estimate of all work. It grows if more is added.
+ */
+total: number, };
 
 /**
  * A change of a group's members or name.

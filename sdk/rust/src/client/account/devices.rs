@@ -51,14 +51,16 @@ impl Client {
     /// The user stays in their groups through their other devices. If they have none, they
     /// [lose](Client::lost_groups) each group whose members remove this device before a new one joins.
     pub async fn sign_out(&self) -> Result<(), Error> {
-        self.account().call(Action::Revoke(self.id().into())).await
+        self.account().call(Action::Revoke(self.id().into())).await?;
+        self.tasks().finish_all().await
     }
 
     /// Deletes this user's account. All their devices are revoked, the service deletes the data that it
     /// stores for them, and the members of their groups remove them. This client deletes its local groups of
     /// all kinds, with their messages. Delete the state file afterwards.
     pub async fn delete_account(&self) -> Result<(), Error> {
-        self.account().delete_account().await
+        self.account().delete_account().await?;
+        self.tasks().finish_all().await
     }
 }
 
@@ -124,9 +126,10 @@ impl Account<'_> {
             .map(Into::into)
             .chain(archived)
             .for_each(|group| self.client.announce(group, Scope::State));
+        self.client.tasks().wake();
         self.inbox().note_signed_out();
         let dgroups = self.client.dgroups().map_err(|error| StoreError::damaged("DiMLS groups", error))?;
-        dgroups.iter().try_for_each(|dgroup| self.client.forget_dgroup(dgroup))
+        dgroups.iter().try_for_each(|dgroup| self.client.begin_forgetting_dgroup(dgroup))
     }
 
     /// Reads the account, and stores its list of blocked people.

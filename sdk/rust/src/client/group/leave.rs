@@ -40,6 +40,12 @@ impl Client {
     ///
     /// If the request to leave is not sent yet, the messages are deleted now, and the rest when a running client has sent it.
     pub fn forget_group(&self, group: &GroupId) -> Result<(), Error> {
+        self.begin_forgetting(group)?;
+        self.tasks().finish_blocking(crate::model::HistoryTask::Forget)
+    }
+
+    /// Like [`forget_group`](Client::forget_group), but leaves the erasure of the messages to a task.
+    pub(crate) fn begin_forgetting(&self, group: &GroupId) -> Result<(), Error> {
         let driver = self.driver(group);
         if !driver.may_forget()? {
             return Err(Error::Invalid("this client is a member of the group; leave it first".into()));
@@ -47,7 +53,7 @@ impl Client {
         if driver.damage()?.is_none() && driver.with(|work| Ok(has_unsent_leave(work)))? {
             driver.forget_until_left()?;
         } else {
-            self.abandon_group(group)?;
+            self.begin_abandoning(group)?;
         }
         driver.wake();
         Ok(())
@@ -145,6 +151,7 @@ impl GroupDriver<'_> {
             work.propose_again();
             work.save(db).map(drop)
         })?;
+        self.client.tasks().wake();
         self.client.announce(self.group, Scope::State);
         Ok(())
     }
@@ -152,7 +159,7 @@ impl GroupDriver<'_> {
     /// Deletes the rest of a forgotten group once it has nothing left to send.
     pub(super) fn finish_forgetting(&self) {
         if self.is_forgotten() && self.with(|work| Ok(!has_unsent_leave(work))).unwrap_or(false) {
-            match self.client.abandon_group(self.group) {
+            match self.client.begin_abandoning(self.group) {
                 Ok(()) => self.wake(),
                 Err(error) => tracing::debug!(%error, "a forgotten group is not deleted yet"),
             }

@@ -295,7 +295,13 @@ impl Store {
 }
 
 fn delete_session(tx: &Connection, dgroup: &DgroupId) -> Result<(), StoreError> {
-    tx.execute("DELETE FROM dimls_records WHERE dgroup = ?1", [dgroup.0])?;
+    // The copies of its messages are erased with its timeline.
+    for others in ["part < ?2", "part > ?2"] {
+        tx.execute(
+            &format!("DELETE FROM dimls_records WHERE dgroup = ?1 AND {others}"),
+            params![dgroup.0, MESSAGES],
+        )?;
+    }
     let mark = "INSERT INTO dimls_records (dgroup, part, key, value) VALUES (?1, ?2, x'', x'')";
     tx.execute(mark, params![dgroup.0, FORGOTTEN])?;
     Ok(())

@@ -22,8 +22,9 @@ use rusqlite::Connection;
 
 use self::blocks::{BLOCK_BYTES, Blocks, FORMAT, HEADER_BYTES, Keys, MAGIC};
 use super::{
-    Store, beside, configure, connect,
+    Opening, Store, beside, configure, connect,
     lock::{Lock, LockFile, private},
+    migration,
     owner::Owner,
     schema,
     snapshot::{Source, open_if_exists},
@@ -55,7 +56,7 @@ impl Store {
 
     /// Like [`open_encrypted`](Store::open_encrypted), but waits up to `wait` for the file's lock.
     pub fn open_encrypted_within(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Store, StoreError> {
-        open_or_convert(path, key, wait, true)
+        Opening::encrypted(path, key, wait, true)?.finish(drop)
     }
 
     /// Like [`open_encrypted_within`](Store::open_encrypted_within), but does not convert an unencrypted state. A missing or empty file
@@ -67,7 +68,19 @@ impl Store {
     /// # Errors
     /// If the state is not encrypted, [`StoreError::key_error`] returns [`KeyError::NotEncrypted`] and its content is unchanged.
     pub fn open_encrypted_only(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Store, StoreError> {
-        open_or_convert(path, key, wait, false)
+        Opening::encrypted(path, key, wait, false)?.finish(drop)
+    }
+}
+
+impl Opening {
+    /// Like [`Store::open_encrypted_within`], or without `converts` like [`Store::open_encrypted_only`], but leaves the migration to the caller.
+    pub fn encrypted(
+        path: &Path,
+        key: &[u8; 32],
+        wait: Duration,
+        converts: bool,
+    ) -> Result<Opening, StoreError> {
+        open_or_convert(path, key, wait, converts).map(Opening)
     }
 }
 
@@ -93,7 +106,7 @@ fn open_or_convert(path: &Path, key: &[u8; 32], wait: Duration, converts: bool) 
         match open(path, key, wait)? {
             Some((mut db, FORMAT)) => {
                 let owner = Owner::of(path, None)?;
-                schema::migrate(&mut db)?;
+                migration::begin(&mut db)?;
                 return Ok(Store::with_wal(db, path, LOG)?.owned_by(owner)?.opened_from(path, Some(key)));
             }
             Some((db, older)) => convert(db, path, key, Some(older))?,

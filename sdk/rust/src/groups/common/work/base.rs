@@ -217,6 +217,9 @@ impl Base {
         }
         let group = AnyGroupId::from(&self.group);
         self.failed.iter().try_for_each(|(item, why)| outbox::fail(db, &group, item, why))?;
+        if self.record.is_forgotten {
+            self.changes.clear();
+        }
         for same_entry in self.changes.chunk_by(|one, next| one.0 == next.0) {
             let seq = same_entry[0].0;
             let time_ms = self
@@ -232,12 +235,9 @@ impl Base {
                 same_entry.iter().map(|(_, change)| change),
             )?;
         }
-        if changed || !self.events.is_empty() || !self.admins.is_empty() {
+        if !self.record.is_forgotten && (changed || !self.events.is_empty() || !self.admins.is_empty()) {
             // A dormant invitation would miss the edits and deletions of its messages.
-            if (self.record.is_declined && self.record.unconfirmed)
-                || self.record.is_dormant()
-                || self.record.is_forgotten
-            {
+            if (self.record.is_declined && self.record.unconfirmed) || self.record.is_dormant() {
                 timeline::forget_stay(db, &group)?;
             }
             self.admins.into_iter().try_for_each(|(seq, devices)| admins::write(db, &group, seq, devices))?;
