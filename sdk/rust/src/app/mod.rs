@@ -205,10 +205,15 @@ impl App {
     fn begin(&self) -> Result<(), Error> {
         let client = self.client();
         if self.0.settings.invitations == Invitations::Accept {
-            client
+            match client
                 .invitations()?
                 .iter()
-                .try_for_each(|invitation| client.confirm_group(&invitation.group))?;
+                .try_for_each(|invitation| client.confirm_group(&invitation.group))
+            {
+                // A full disk must not keep the app from starting. The next start accepts them.
+                Err(error) if error.is_storage() => {}
+                accepted => accepted?,
+            }
         }
         self.dgroups().follow_all()?;
         self.run();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use rusqlite::Connection;
 
-use super::{App, Error, FoundItem, Group, SearchPage, timeline::Timeline};
+use super::{App, Error, ErrorReason, FoundItem, Group, SearchPage, timeline::Timeline};
 use crate::{
     AnyGroupId,
     limits::{MAX_NOTIFICATIONS, MAX_PAGE_ITEMS, MAX_QUERY_BYTES},
@@ -78,6 +78,15 @@ impl App {
         self.search_in(None, search)
     }
 
+    /// Indexes some more messages. Returns whether all are indexed.
+    #[doc(hidden)]
+    pub fn extend_search_index(&self) -> Result<bool, Error> {
+        if self.client().is_paused() {
+            return Err(Error::new(ErrorReason::StateUnwritable, "the client is paused, or may only read"));
+        }
+        Ok(self.client().timelines().index_some()?)
+    }
+
     fn search_in(
         &self,
         group: Option<&AnyGroupId>,
@@ -91,8 +100,11 @@ impl App {
             (cursor.as_deref().map_or(Ok(i64::MAX), str::parse).map_err(wrong)?, self.client());
         client.timelines().erase_expired_if_sure()?;
         for _ in 0..BATCHES_PER_SEARCH {
-            if client.is_paused() || client.timelines().index_some()? {
-                break;
+            match self.extend_search_index() {
+                Ok(false) => {}
+                // On a full disk or during a pause, what is indexed can still be found.
+                Ok(true) | Err(Error { reason: ErrorReason::StateUnwritable, .. }) => break,
+                Err(error) => return Err(error),
             }
         }
         let (expression, limit) = (words::expression(text), (*limit).clamp(1, MAX_PAGE_ITEMS));

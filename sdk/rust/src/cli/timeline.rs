@@ -448,6 +448,10 @@ async fn search(session: &Session, args: &SearchArgs) -> anyhow::Result<()> {
     }
     // Each search indexes some of them, and this process has no background work that would do the rest.
     while !page.is_complete {
+        if let Err(error) = session.app.extend_search_index() {
+            screen.note(format_args!("Some messages are not searched: {error}"));
+            break;
+        }
         tokio::task::yield_now().await;
         page = find()?;
     }

@@ -203,9 +203,12 @@ impl Timelines<'_> {
     }
 
     /// Does one step of expiry. Erasing cannot be undone, so it waits until the clock has been compared with the service's. Timelines hide
-    /// the messages that are not erased yet.
+    /// the messages that are not erased yet, so a full disk need not fail the caller.
     pub(crate) fn erase_expired_if_sure(&self) -> Result<(), Error> {
-        if self.has_asked_for_time() { self.erase_some_expired().map(drop) } else { Ok(()) }
+        match self.has_asked_for_time().then(|| self.erase_some_expired()) {
+            Some(Err(error)) if !error.is_storage() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Checks the clock if any message is to expire, and does one step of expiry. Returns whether there is more to do.

@@ -1,4 +1,4 @@
-//! A client whose state file is deleted or replaced stops, and harms no state that takes its place.
+//! A client whose state file is deleted or replaced stops, and harms no state that takes its place. One on a full disk can still read.
 
 use std::{
     fs::{self, File},
@@ -185,5 +185,31 @@ async fn watch_ends_with_an_error_and_takes_no_command_for_a_new_state() {
     let said = String::from_utf8(ended.stderr).unwrap();
     assert!(!ended.status.success() && said.contains("open the state again"), "{said}");
     ann.run(&["create"]).await;
+    service.stop().await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_history_can_be_read_and_searched_on_a_full_disk() {
+    let service = Service::start().await;
+    let ann = Person::new(&service, "ann", "ann").await;
+    ann.run(&["create"]).await;
+    ann.run(&["post", "hello indexed"]).await;
+    ann.run(&["search", "hello"]).await;
+    ann.run(&["post", "hello later"]).await;
+    for (words, works) in
+        [("post more", false), ("timeline", true), ("conversations", true), ("search hello", true)]
+    {
+        let mut command = tokio::process::Command::new("sh");
+        command.args([
+            "-c",
+            &format!(r#"trap '' XFSZ; ulimit -f 0; exec "$0" {words}"#),
+            env!("CARGO_BIN_EXE_mls-client"),
+        ]);
+        command.env("CONCORDAT_GATEWAY", &ann.url).env("CONCORDAT_STATE", &ann.state).kill_on_drop(true);
+        let output = timeout(DEADLINE, command.output()).await.unwrap().unwrap();
+        let shows_history = String::from_utf8_lossy(&output.stdout).contains("hello");
+        assert_eq!((output.status.success(), shows_history), (works, works), "{words}: {output:?}");
+    }
     service.stop().await;
 }
