@@ -56,7 +56,7 @@ const LOGGED: [State; 12] = [
     DamagedOutbox,
     DamagedIntent,
 ];
-const DIMLS: [State; 4] = [Deserted, Removed, DamagedRecord, DamagedOutbox];
+const DIMLS: [State; 5] = [Deserted, Removed, DamagedRecord, DamagedKeys, DamagedOutbox];
 
 #[derive(Debug)]
 struct Row {
@@ -76,7 +76,8 @@ async fn open(service: &Service, name: &str, invitations: Invitations) -> (App, 
     transport.faults().has_accounts = true;
     let network = Arc::clone(ground.caller.network());
     let remote = Remote::over(network, &ground.gateways[0], &id(name), &Security::default()).unwrap();
-    let client = Client::new(store, transport.clone(), Options::default(), service.rng.fork()).unwrap();
+    let options = Options { patience: Duration::from_secs(20), ..Options::default() };
+    let client = Client::new(store, transport.clone(), options, service.rng.fork()).unwrap();
     client.publish_key_packages().await.unwrap();
     let mut settings = Settings::default();
     settings.invitations = invitations;
@@ -92,7 +93,7 @@ async fn with_ann(creator: &App, kind: GroupKind) -> Group {
     creator.create(NewGroup { kind, members, ..NewGroup::default() }).await.unwrap()
 }
 
-/// A quarter of the client's patience.
+/// Less than the client's patience.
 async fn promptly<T>(what: &str, call: impl Future<Output = T>) -> T {
     timeout(Duration::from_secs(15), call).await.unwrap_or_else(|_| panic!("{what} waits for a group"))
 }
@@ -140,6 +141,7 @@ async fn break_groups(service: &Service, ann: App) -> Vec<Row> {
             (Stuck | Foreign, _) => stuck,
             (DamagedRecord, GroupKind::Dimls) => "UPDATE dimls_records SET value = x'ff' WHERE dgroup = ?1",
             (DamagedRecord, _) => "UPDATE groups SET record = 'no record' WHERE group_id = ?1",
+            (DamagedKeys, GroupKind::Dimls) => "UPDATE dimls_records SET value = x'ff' WHERE dgroup = ?1 AND part >= 16",
             (DamagedKeys, GroupKind::Demls) => "UPDATE demls_records SET body = x'ff' WHERE group_id = ?1",
             (DamagedKeys, _) => {
                 "UPDATE key_values SET value = x'ff' WHERE namespace IN (SELECT id FROM namespaces WHERE group_id = ?1)"
@@ -148,7 +150,7 @@ async fn break_groups(service: &Service, ann: App) -> Vec<Row> {
             (DamagedOutbox, _) => {
                 "INSERT INTO outbox (group_id, id, item, expires_ms)
                  SELECT group_id, number, x'ff', iif(number = 90, 1, NULL) FROM conversations, (SELECT 90 AS number UNION SELECT 91)
-                 WHERE instr(group_id, ?1)"
+                 WHERE group_id IN (?1, lower(hex(?1)))"
             }
             (DamagedIntent, _) => "INSERT INTO intents (group_id, id, part, intent) VALUES (?1, 90, 0, x'ff')",
             _ => continue,

@@ -139,7 +139,16 @@ impl Inbox<'_> {
 
     async fn process_in_sync(&self, welcome: PendingWelcome) -> Result<Option<GroupId>, Error> {
         let group = GroupId::new(welcome.group_id.clone());
-        let processed = self.client.context(Retries::Brief).inbox().process_welcome(welcome).await;
+        let brief = self.client.context(Retries::Brief).inbox();
+        let processing = brief.process_welcome(welcome).boxed();
+        let processed = if self.client.inner.supervisor.is_running() {
+            // The inbox stream goes on with it, and holds the group's lock for as long as it retries.
+            let unfinished =
+                |_| Err(CallError::lost("the invitation is still being processed in the background").into());
+            timeout(2 * WELCOME_STALL, processing).await.unwrap_or_else(unfinished)
+        } else {
+            processing.await
+        };
         if let (Ok(group), Err(error)) = (group, &processed)
             && !error.concerns_all_groups()
         {

@@ -49,6 +49,12 @@ impl Provider {
         Values(self.storage.values.read().unwrap_or_else(|p| p.into_inner()).clone())
     }
 
+    /// Fails if a value is no JSON. OpenMLS's storage would panic when it reads that.
+    pub(crate) fn check_syntax(&self) -> Result<(), serde_json::Error> {
+        let values = self.storage.values.read().unwrap_or_else(|p| p.into_inner());
+        values.values().try_for_each(|value| serde_json::from_slice::<serde::de::IgnoredAny>(value).map(drop))
+    }
+
     /// Whether the values may have changed since this was last asked. Comparing them would take as long as the group is large.
     pub(crate) fn take_touched(&self) -> bool {
         self.is_touched.swap(false, Relaxed)
