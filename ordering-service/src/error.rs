@@ -11,7 +11,10 @@ use tonic::{Code, Status};
 
 use crate::{
     limits,
-    raft::{identity::Stranger, peer::PeerError, shard::Stopped, shards::StartError, wire::Malformed},
+    raft::{
+        identity::Stranger, peer::PeerError, receipts::ROLLED_BACK_KEY, shard::Stopped, shards::StartError,
+        wire::Malformed,
+    },
     storage::StorageError,
     types::{NodeId, ShardId},
 };
@@ -140,6 +143,9 @@ impl From<ApiError> for Status {
             ApiError::Stopped(_) => plain(Code::Unavailable, "STOPPED"),
             ApiError::Stranger(Stranger::WrongCertificate { expected, got }) => {
                 plain(Code::PermissionDenied, "PERMISSION_DENIED").fact("expected", expected).fact("got", got)
+            }
+            ApiError::Stranger(Stranger::RolledBack { node_id, .. }) => {
+                plain(Code::FailedPrecondition, "STRANGER").fact(ROLLED_BACK_KEY, node_id)
             }
             ApiError::Stranger(_) => plain(Code::FailedPrecondition, "STRANGER"),
             ApiError::MalformedPeer(_) => plain(Code::InvalidArgument, "MALFORMED"),

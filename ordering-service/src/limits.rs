@@ -229,6 +229,9 @@ pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) const PENDING_RESETS: usize = 1_024;
 /// How often a node stores the receipts of its peers' disks, if they have changed.
 pub(crate) const RECEIPTS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a restarted node listens for its peers before it leads as the only voter. A peer whose connection attempt has gone unanswered
+/// repeats it within two seconds.
+pub(crate) const ROLLBACK_GRACE: Duration = Duration::from_millis(2_500);
 /// Disks whose receipts a node keeps: those of the members, and of former members.
 pub(crate) const RECEIPTS_KEPT: usize = 8 * NODES;
 /// Ranges in one request for digests: the log of each shard, cut where that of any node begins or ends.

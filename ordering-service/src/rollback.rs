@@ -4,20 +4,50 @@
 
 use std::sync::Arc;
 
-use tokio::time::sleep;
+use concordat_proto::raft::v1::{IdentifyRequest, PingRequest};
+use futures::future::join_all;
+use service_kit::status::StatusFacts;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    limits::{RECEIPTS_INTERVAL, RECEIPTS_KEPT},
+    limits::{RECEIPTS_INTERVAL, RECEIPTS_KEPT, ROLLBACK_GRACE},
     node::{Node, blocking},
-    raft::peer::Complaints,
+    raft::{
+        peer::{Complaints, channel, client},
+        receipts::ROLLED_BACK_KEY,
+    },
     storage::receipts::StoredReceipts,
 };
 
-/// Runs until `end`.
+/// Runs until `end`. The node must be listening.
 pub(crate) async fn run(node: Arc<Node>, end: CancellationToken) {
+    tokio::join!(end.run_until_cancelled(check_with_seeds(&node)), watch(&node, &end));
+    node.identity.receipts.grace.cancel();
+}
+
+/// Members present their receipts in their pings. Nobody pings a node that was removed, so it asks the nodes in its `--join` itself.
+async fn check_with_seeds(node: &Node) {
+    if node.identity.cluster().is_some() {
+        let seeds = node.config.join.iter().flat_map(|join| &join.seeds);
+        let checks = join_all(seeds.map(|seed| timeout(ROLLBACK_GRACE, check_with(node, seed))));
+        tokio::join!(checks, sleep(ROLLBACK_GRACE));
+    }
+    node.identity.receipts.grace.cancel();
+}
+
+async fn check_with(node: &Node, seed: &str) -> Option<()> {
+    let (me, mut client) = (&node.identity, client(channel(seed, node.peers.network())?));
+    let witness = client.identify(IdentifyRequest {}).await.ok()?.into_inner().node_id;
+    let refusal = client.ping(PingRequest { hello: Some(me.hello(witness, [0; 16])) }).await.err()?;
+    let is_about_me =
+        StatusFacts::of(&refusal).metadata.get(ROLLED_BACK_KEY) == Some(&me.node_id.to_string());
+    is_about_me.then(|| me.receipts.set_rolled_back(witness))
+}
+
+async fn watch(node: &Node, end: &CancellationToken) {
     let receipts = &node.identity.receipts;
-    let (mut stored, complaints) = (receipts.to_stored(), Complaints::default());
+    let (mut stored, complaints) = (node.storage.receipts().unwrap_or_default(), Complaints::default());
     let mut is_stopped = false;
     while !end.is_cancelled() {
         tokio::select! {
@@ -25,10 +55,10 @@ pub(crate) async fn run(node: Arc<Node>, end: CancellationToken) {
             () = sleep(RECEIPTS_INTERVAL) => {}
             () = receipts.rolled_back(), if !is_stopped => {
                 is_stopped = true;
-                stop_serving(&node).await;
+                stop_serving(node).await;
             }
         }
-        store(&node, &mut stored, &complaints).await;
+        store(node, &mut stored, &complaints).await;
     }
 }
 

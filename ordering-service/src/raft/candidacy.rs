@@ -6,11 +6,10 @@
 //! the only one, and would elect itself there. So elections are off from before Raft sees such a membership until a later one is committed.
 //! Votes and acknowledgements need no such rule, because each request names the disk that it is meant for.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use openraft::{EntryPayload, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
-use tokio::time::sleep;
 
 use super::{identity::Identity, shard::Raft};
 use crate::storage::types::{LogEntry, Membership, StoredMembership};
@@ -30,9 +29,9 @@ struct State {
 }
 
 impl Candidacy {
-    /// A replica that restarts as the only voter first waits for `grace`. If its disk was rolled back to before the cluster grew, nothing
+    /// A replica that restarts as the only voter first waits for its peers. If its disk was rolled back to before the cluster grew, nothing
     /// else keeps it from leading before its peers can say so.
-    pub(crate) fn start(raft: Raft, identity: Arc<Identity>, grace: Duration) -> Arc<Self> {
+    pub(crate) fn start(raft: Raft, identity: Arc<Identity>) -> Arc<Self> {
         let state = Mutex::new(State { last_foreign: None, is_suspended: true });
         let candidacy = Arc::new(Self { raft, identity, state });
         let this = candidacy.clone();
@@ -43,7 +42,7 @@ impl Candidacy {
             let Ok(stored) = stored.await else { return };
             stored.iter().for_each(|membership| this.before_membership(membership));
             if stored[1].voter_ids().eq([this.identity.node_id]) {
-                sleep(grace).await;
+                this.identity.receipts.grace.cancelled().await;
             }
             this.resume().await;
         });

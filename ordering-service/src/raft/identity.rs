@@ -119,11 +119,12 @@ impl Identity {
         if !hello.to_disk_id.is_empty() && hello.to_disk_id != self.disk_id[..] {
             return Err(Stranger::OtherDisk { node_id: self.node_id });
         }
+        self.receipts.check(hello)?;
         // A node that is not in the membership that this node knows may have been added since.
         if known.is_some_and(|known| hello.disk_id != known.disk_id[..]) {
             return Err(Stranger::OtherDisk { node_id: hello.node_id });
         }
-        self.receipts.check(hello)
+        Ok(())
     }
 }
 

@@ -21,6 +21,9 @@ use tokio_util::sync::CancellationToken;
 use super::identity::Stranger;
 use crate::{storage::receipts::StoredReceipts, types::NodeId};
 
+/// The key under which a refusal's metadata names the node whose disk was rolled back.
+pub(crate) const ROLLED_BACK_KEY: &str = "rolled_back_node_id";
+
 /// The position of this node's disk, and the receipts of other disks.
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
@@ -30,6 +33,8 @@ pub(crate) struct Receipts {
     /// The peer that has proved the rollback of this node's disk.
     witness: OnceLock<NodeId>,
     rolled_back: CancellationToken,
+    /// Completes when peers have had the time to present their receipts, after the start of the process.
+    pub(crate) grace: CancellationToken,
 }
 
 impl Receipts {

@@ -185,9 +185,7 @@ async fn start_one(
     let node_id = parts.peers.identity().node_id;
     let raft = Raft::new(node_id, config.clone(), network, opened.log, opened.state_machine).await;
     let raft = raft.map_err(|e| StartError::Raft { shard: id, message: e.to_string() })?;
-    // Long enough for every peer to have pinged this node twice.
-    let grace = parts.timing.suspect_quorum_after * 2;
-    let candidacy = Candidacy::start(raft.clone(), parts.peers.identity().clone(), grace);
+    let candidacy = Candidacy::start(raft.clone(), parts.peers.identity().clone());
     Ok(Arc::new(Shard::new(id, raft, opened.reader, candidacy)))
 }
 

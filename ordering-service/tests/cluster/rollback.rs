@@ -4,7 +4,9 @@ use std::{fs, path::PathBuf, process::Command};
 
 use concordat_proto::ordering::v1::{AddLearnerRequest, PromoteRequest, RemoveRequest, outcome::Outcome};
 use ordering_service::{
-    dev::{local_config, node_address},
+    config::Join,
+    dev::{local_config, node_address, start_node},
+    server::Seams,
     status::status,
 };
 use tokio::task::spawn_blocking;
@@ -100,6 +102,43 @@ async fn a_rolled_back_disk_is_named_across_restarts_and_the_remedy_works_with_t
     add_voter(&mut cluster, 1, 3).await;
     health_until(&cluster, 1, |health| health["healthy"] == true && health["shards"][1]["may_lose"] == 1)
         .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_that_returns_as_the_only_voter_learns_of_its_rollback_from_a_seed() {
+    let mut cluster = Cluster::start(1).await;
+    take_snapshot(&mut cluster, 1).await;
+    cluster.group_with("group", 1).await;
+    add_voter(&mut cluster, 1, 2).await;
+    let grown_at = tokio::time::Instant::now();
+    until("node 2 has a receipt", async || {
+        cluster.node(2).node().reach.reachable(grown_at.elapsed()).contains(&1)
+    })
+    .await;
+    let mut admin = cluster.admin(2).await;
+    until("node 1 is removed", async || {
+        let _ = admin.remove(RemoveRequest { node_id: 1 }).await;
+        !cluster.node(2).node().nodes().contains_key(&1)
+    })
+    .await;
+    cluster.stop_node(1).await;
+    roll_back(&cluster, 1);
+    let mut config = local_config(cluster.path(), 1).unwrap();
+    config.join = Some(Join {
+        seeds: vec![cluster.node(2).addresses().peers.to_string()],
+        peer_address: config.peer_listen.clone(),
+        address: config.listen.clone(),
+        site: String::new(),
+    });
+    let returned = start_node(cluster.path(), config, Seams::system()).await.unwrap();
+    until("it has noticed", async || {
+        let status = status(returned.node());
+        assert!(status.shards.iter().all(|shard| !shard.has_quorum), "it leads");
+        status.is_rolled_back
+    })
+    .await;
+    returned.stop().await;
     cluster.stop().await;
 }
 
