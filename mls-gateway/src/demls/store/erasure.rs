@@ -3,7 +3,7 @@
 use group_log::account::Restriction;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, WriteBatch};
 
-use super::{Store, StoreError};
+use super::{GROUP, Store, StoreError, directory::DIRECTORY};
 
 /// A restriction, by the digest of its person. Alone: the number up to which they are here, followed by one more byte if the copy has
 /// never been complete. Older versions ignore that byte.
@@ -21,8 +21,11 @@ type Mark = (u64, bool);
 impl Store {
     /// The restrictions, the number up to which they are here, and whether they have ever been complete. Blocks.
     pub(crate) fn restrictions(&self) -> Result<(Vec<Restriction>, u64, bool), StoreError> {
-        // Older versions wrote no number in a cluster without revocations. A storage that they have bound has had that empty list.
-        if self.cluster().is_none() && self.get(&[RESTRICTION])?.is_none() {
+        // Older versions wrote no number in a cluster without revocations. A storage with data from a node has had that empty list.
+        // Being bound to a cluster proves nothing, because `--cluster-id` does that without any contact.
+        let has_cluster_data =
+            self.get(&[DIRECTORY])?.is_some() || self.scan(&[GROUP], &[GROUP]).next().is_some();
+        if !has_cluster_data && self.get(&[RESTRICTION])?.is_none() {
             self.put_restrictions(&[], Some((0, false)))?;
         }
         let (all, mark) = self.read_restrictions(RESTRICTION)?;
