@@ -153,7 +153,9 @@ export class FileStore implements Store {
     } catch (error) {
       this.#check()
       // A file that is a mount point cannot be replaced, and on Windows none that is open. Then the checks alone have to do.
-      if (!["EBUSY", "EPERM"].includes((error as NodeJS.ErrnoException).code ?? "")) throw error
+      // The same holds without room for a copy, or nothing could ever be deleted. Older packages do not make those checks.
+      const tolerated = this.#hasOlderLock ? ["EBUSY", "EPERM"] : ["EBUSY", "EPERM", "ENOSPC", "EDQUOT"]
+      if (!tolerated.includes((error as NodeJS.ErrnoException).code ?? "")) throw error
     }
     this.#isShared = false
   }

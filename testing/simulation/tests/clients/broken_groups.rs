@@ -353,3 +353,24 @@ fn a_group_that_is_left_and_forgotten_offline_is_left_after_a_restart() {
         }
     });
 }
+
+#[test]
+fn history_that_is_imported_while_a_forgotten_group_waits_to_be_left_is_kept() {
+    simulate(async |service| {
+        let (bob, (ann, transport)) =
+            (person(service, "bob").await, open(service, ANN, Invitations::Accept).await);
+        let bobs = with_ann(&bob, GroupKind::Mls).await;
+        say(&bobs, "before").await;
+        ann.sync().await.unwrap();
+        let (anns, archive) = (ann.handle(bobs.id().clone()), ann.export_history(&[7; 32], None).unwrap());
+        transport.faults().is_offline = true;
+        assert!(anns.leave().await.unwrap_err().is_temporary);
+        anns.forget().await.unwrap();
+        assert_eq!(ann.import_history(&archive, &[7; 32]).unwrap(), 1);
+        transport.faults().is_offline = false;
+        ann.start().await.unwrap();
+        until("the group is left", || ann.client().group_ids().unwrap().is_empty()).await;
+        assert_eq!(texts(&anns), ["before"]);
+        ann.stop().await;
+    });
+}

@@ -159,8 +159,18 @@ impl GroupDriver<'_> {
     /// Deletes the rest of a forgotten group once it has nothing left to send.
     pub(super) fn finish_forgetting(&self) {
         if self.is_forgotten() && self.with(|work| Ok(!has_unsent_leave(work))).unwrap_or(false) {
-            match self.client.begin_abandoning(self.group) {
-                Ok(()) => self.wake(),
+            // Its timeline was forgotten before. What is there now was imported since.
+            let deleted = self.record().and_then(|record| {
+                self.transaction(|db| {
+                    account::note_forgotten(db, self.group, record.seq)?;
+                    Ok(groups::delete_state(db, self.group)?)
+                })
+            });
+            match deleted {
+                Ok(()) => {
+                    self.client.announce(self.group, Scope::State);
+                    self.wake();
+                }
                 Err(error) => tracing::debug!(%error, "a forgotten group is not deleted yet"),
             }
         }

@@ -360,6 +360,7 @@ impl GroupDriver<'_> {
                 // A user who asks to rejoin no longer wants to leave.
                 let leave = work.intents.keys(|intent| intent.action == Action::Leave);
                 leave.into_iter().for_each(|(id, _)| _ = work.intents.cancel(id));
+                work.record.is_forgotten = false;
             }
             if let Some(repairs) = repairs {
                 work.push_intents(Origin::Resync, false, repairs);
