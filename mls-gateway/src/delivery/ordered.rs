@@ -247,6 +247,7 @@ impl Ordered {
         };
         let is_opaque_resync = permission == Permission::Full
             && submission.message.sender == Sender::NewMemberCommit
+            && submission.group_info.is_some()
             && roster.as_ref().is_some_and(|roster| roster.handshakes == Handshakes::Opaque);
         let Validated { evidence, ticket, tree } = match delivery.validator.check(handshake).await {
             // The state is only the last committer's claim, and must not keep a member from resyncing.

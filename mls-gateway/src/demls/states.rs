@@ -204,6 +204,7 @@ impl States {
             // The state is only the last committer's claim, and must not keep a member from resyncing.
             Err(LookError::Invalid(_))
                 if sender == Sender::NewMemberCommit
+                    && handshake.group_info.is_some()
                     && self.handshakes(&handshake.parent)? == Handshakes::Opaque =>
             {
                 (without_state(handshake.bytes, handshake.group_info), None)

@@ -124,9 +124,6 @@ impl Member {
         }
         let group = self.group.as_mut().unwrap();
         let mut extensions = group.extensions().clone();
-        // With roles, gateways check that a GroupInfo serves for a resync. In a DeMLS group that takes this extension.
-        let dmls_epoch = (roles.is_some() || extensions.contains(ROLES))
-            .then(|| Extension::Unknown(DMLS_EPOCH, UnknownExtension(vec![32; 32])));
         let mut builder = group.commit_builder();
         if let Some(roles) = roles {
             let required = RequiredCapabilitiesExtension::new(&[ROLES], &[], &[]);
@@ -142,7 +139,7 @@ impl Member {
             .force_self_update(true)
             .load_psks(self.provider.storage())
             .unwrap()
-            .create_group_info_with_extensions(dmls_epoch)
+            .create_group_info_with_extensions([dmls_epoch()])
             .unwrap()
             .use_ratchet_tree_extension(true)
             .build(self.provider.rand(), self.provider.crypto(), &self.signer, |_| true)
@@ -266,7 +263,8 @@ impl Member {
             .leaf_node_parameters(LeafNodeParameters::builder().with_capabilities(capabilities()).build())
             .load_psks(self.provider.storage())
             .unwrap()
-            .create_group_info(true)
+            .create_group_info_with_extensions([dmls_epoch()])
+            .unwrap()
             .use_ratchet_tree_extension(true)
             .build(self.provider.rand(), self.provider.crypto(), &self.signer, |_| true)
             .unwrap()
@@ -326,6 +324,11 @@ impl Member {
             self.merge();
         }
     }
+}
+
+/// These members have the capabilities of the client libraries, so in a DeMLS group gateways require this extension of their GroupInfos.
+fn dmls_epoch() -> Extension {
+    Extension::Unknown(DMLS_EPOCH, UnknownExtension(vec![32; 32]))
 }
 
 fn capabilities() -> Capabilities {
