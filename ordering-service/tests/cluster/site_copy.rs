@@ -35,7 +35,10 @@ async fn submit_all(cluster: &Cluster, shard: u32, commands: Vec<Bytes>) -> Vec<
         };
         stream.send(part.iter().zip(outcomes.len() as u64 + 1..).map(submission).collect()).await;
         for _ in part {
-            let (id, outcome) = stream.next().await.unwrap();
+            let (id, mut outcome) = stream.next().await.unwrap();
+            if let Outcome::Unknown(_) = outcome {
+                outcome = cluster.submit(shard, commands[id as usize - 1].clone()).await;
+            }
             assert!(matches!(outcome, Outcome::Accepted(_) | Outcome::AccountChanged(_)), "{outcome:?}");
             outcomes.push((id, outcome));
         }
