@@ -59,12 +59,12 @@ fn public(room: &Room<'_>, sender: &Member, content: &[u8], tags: usize) -> Byte
 /// The GroupInfo of a group with this id and epoch whose only leaf has this name.
 fn alone(room: &Room<'_>, name: &'static str, epoch: u64) -> Bytes {
     let mut member = Member::new(name);
-    member.create(&room.id);
+    let mut group_info = member.create(&room.id);
     while member.epoch() < epoch {
-        member.update();
+        group_info = member.update().group_info;
         member.merge();
     }
-    member.group_info(true)
+    group_info
 }
 
 #[tokio::test(flavor = "multi_thread")]
