@@ -274,7 +274,10 @@ async fn walk(service: &Service, invitations: Invitations, is_running: bool) {
     ann.start().await.unwrap();
     ann.join_own_groups().await.unwrap();
     ann.join_dimls().await.unwrap();
-    until("only Bob's groups are stored", || ann.client().group_ids().unwrap().len() == 2).await;
+    let bobs_groups = BTreeSet::from([bobs.id().clone(), pending.id().clone()]);
+    let stored =
+        || BTreeSet::from_iter(ann.client().group_ids().unwrap().into_iter().map(AnyGroupId::Logged));
+    until("only Bob's groups are stored", || stored() == bobs_groups).await;
     assert_eq!(ann.groups().unwrap().len(), 2);
 }
 
