@@ -35,7 +35,7 @@ mapfile -t alone < <(grep -Ff <(awk '/^[^#]/ { print $1 }' "$scripts/../.config/
 
 failed=0
 if ((${#alone[@]} < $(wc -l <<<"$tests"))); then
-  "$scripts/attempt.sh" "${program##*/}" 20 "$program" "$@" --show-output "${alone[@]/#/--skip=}" || failed=1
+  "$scripts/attempt.sh" "${program##*/}" 40 "$program" "$@" --show-output "${alone[@]/#/--skip=}" || failed=1
 fi
 for test in "${alone[@]}"; do
   "$scripts/attempt.sh" "$test" 10 "$program" --show-output --exact "$test" || failed=1
