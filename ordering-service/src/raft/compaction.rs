@@ -56,9 +56,10 @@ pub(crate) async fn run(
             _ = ticks.tick() => {}
         }
         let full = reach.full_disks(away_after);
-        for shard in shards.get().into_iter().flat_map(|shards| shards.replicas()) {
+        let Some(shards) = shards.get() else { continue };
+        for shard in shards.replicas() {
             // It has stopped: whoever needs it says so.
-            let _ = shard.purge(&compaction, away_after, &full).await;
+            let _ = shard.purge(&compaction, away_after, &full, shards.peers()).await;
         }
     }
 }

@@ -21,7 +21,7 @@ use openraft::{
 };
 use tokio::time::Instant;
 
-use super::{candidacy::Candidacy, compaction::Compaction, stalls::Stalls, wire};
+use super::{candidacy::Candidacy, compaction::Compaction, peer::Peers, stalls::Stalls, wire};
 use crate::{
     storage::{
         ShardReader, Snapshot, StateMachine,
@@ -326,12 +326,13 @@ impl Shard {
     }
 
     /// Purges the beginning of the log if that is due; [`Compaction`] says when. A leader waits for followers that have answered within
-    /// `away_after`, but it keeps no deleted messages for those whose disks are `full`: they may never take them.
+    /// `away_after` or are receiving a snapshot, but it keeps no deleted messages for those whose disks are `full`: they may never take them.
     pub(crate) async fn purge(
         &self,
         compaction: &Compaction,
         away_after: Duration,
         full: &BTreeSet<NodeId>,
+        peers: &Peers,
     ) -> Result<(), Stopped> {
         let erase_upto = Some(self.erase_upto.load(Ordering::Relaxed)).filter(|index| *index > 0);
         let (upto, needs_snapshot) = {
@@ -340,6 +341,8 @@ impl Shard {
             let answers = |node: &NodeId| {
                 let heard = raft.heartbeat.as_ref().and_then(|heard| heard.get(node).copied().flatten());
                 heard.is_some_and(|at| openraft::Instant::elapsed(&at.into_inner()) < away_after)
+                    // A slow disk can delay the answers to heartbeats for as long as the snapshot takes.
+                    || peers.known(*node).is_some_and(|peer| peer.transfers(self.id).snapshot.bytes() > 0)
             };
             let others = raft.replication.iter().flatten().filter(|(node, _)| answers(node));
             let others = others.map(|(node, matched)| (node, matched.map_or(0, |matched| matched.index)));

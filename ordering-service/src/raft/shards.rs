@@ -139,6 +139,10 @@ impl Shards {
         }
     }
 
+    pub(super) fn peers(&self) -> &Peers {
+        &self.parts.peers
+    }
+
     pub fn directory(&self) -> &SharedShard {
         &self.directory
     }
