@@ -52,6 +52,10 @@ pub struct Connect {
     pub on_progress: Option<ProgressListener>,
 }
 
+// Released versions had these traits, and the listener's type would take them away.
+impl std::panic::UnwindSafe for Connect {}
+impl std::panic::RefUnwindSafe for Connect {}
+
 impl Connect {
     /// The defaults for a person and a state file.
     pub fn new(person: impl Into<String>, state: impl Into<PathBuf>) -> Self {
