@@ -83,6 +83,10 @@ impl<'a> Tasks<'a> {
             let receiving = Vec::from_iter(lock(&self.state.imports).keys().copied());
             let Some(kind) = tasks::next(store.db(), kinds, &receiving)? else { return Ok(None) };
             let step = store.transaction(|db| tasks::step(db, kind, &receiving))?;
+            // Erased messages stay in the write-ahead log until a checkpoint.
+            if kind == HistoryTask::Forget && tasks::next(store.db(), &[kind], &receiving)?.is_none() {
+                store.checkpoint_or_warn();
+            }
             self.timelines().note_next_expiry(store);
             for part in &step.imported {
                 lock(&self.state.imports).entry(part.task).and_modify(|added| *added += part.added);
