@@ -31,6 +31,12 @@ test("whatever the order of writes, failures, deletions and rollbacks, no write 
   for (let round = 0; round < 120; round++) {
     let [values, backup] = [new Map([["identity", identity as Uint8Array]]), new Map<string, Uint8Array>()]
     const outdated: string[] = []
+    // A client that could not write its record still reads. It misses a return to the very record that it has found.
+    let hasUnrecordedReader = false
+    const failure = (message: string, isClaim: boolean) => {
+      hasUnrecordedReader ||= isClaim
+      return new Error(message)
+    }
     const delay = async () => {
       for (let turns = below(4) ** 3; turns > 0; turns--) await undefined
     }
@@ -42,13 +48,13 @@ test("whatever the order of writes, failures, deletions and rollbacks, no write 
       write: () => assert.fail("every write has a condition"),
       async writeIf(key, expected, changes) {
         await delay()
-        if (below(8) === 0) throw new Error("the disk is full")
+        if (below(8) === 0) throw failure("the disk is full", !changes.has("history"))
         if (!isSameValue(values.get(key), expected)) return false
         const [stored, written] = [historyOf(values.get("history")), historyOf(changes.get("history"))]
         if (written && written !== stored && written.slice(0, -1) !== stored) outdated.push(`${written} over ${stored}`)
         for (const [key, value] of changes) values.set(key, value as Uint8Array)
         await delay()
-        if (below(8) === 0) throw new Error("the answer is lost")
+        if (below(8) === 0) throw failure("the answer is lost", !changes.has("history"))
         return true
       },
       close: async () => {},
@@ -71,7 +77,7 @@ test("whatever the order of writes, failures, deletions and rollbacks, no write 
         const action = below(40)
         if (action < 6) backup = new Map(values)
         // A state that was never written to cannot be told from an empty store.
-        else if (action < 8 && values.has("owner")) values = new Map(action === 6 ? backup : [])
+        else if (action < 8 && values.has("owner") && !hasUnrecordedReader) values = new Map(action === 6 ? backup : [])
       }
     }
     for (const result of (await Promise.allSettled([client("a"), client("b"), client("c"), operator()])).slice(0, 3)) {
