@@ -19,6 +19,8 @@ const ID_BYTES = 16
 
 type Changes = Parameters<Store["write"]>[0]
 
+const isLoss = (error: unknown): boolean => error instanceof ConcordatError && ["STATE_IN_USE", "STATE_DAMAGED"].includes(error.reason)
+
 /** A state that a client owns, decrypted. */
 export interface OwnedState extends Store {
   /** Aborted with the error when the client has lost the state. All calls but `close` fail from then on. */
@@ -116,17 +118,15 @@ class ConditionalStore implements Store {
   }
 
   write(changes: Changes): Promise<void> {
-    return this.#asOwner(async () => {
-      const stamped = () => new Map(changes).set(OWNER, this.#next)
-      if (!this.#store.writeIf) {
-        await this.#compare()
-        await this.#store.write(stamped())
-      } else if (!(await this.#store.writeIf(OWNER, this.#record, stamped()))) {
-        await this.#compare()
-        if (!(await this.#store.writeIf(OWNER, this.#record, stamped()))) throw stateTaken("the state")
-      }
-      this.#advance()
-    })
+    return this.#asOwner(() =>
+      this.#writeOnce(changes).catch(async (error) => {
+        // A failed write has checked nothing. The client may have read another owner's data, and a rollback before its next attempt would hide that.
+        throw await this.#compare().then(
+          () => error,
+          (found) => (isLoss(found) ? found : error),
+        )
+      }),
+    )
   }
 
   close(): Promise<void> {
@@ -138,10 +138,22 @@ class ConditionalStore implements Store {
     return this.#turn.run(async () => {
       this.lost.throwIfAborted()
       await work().catch((error) => {
-        if (error instanceof ConcordatError && ["STATE_IN_USE", "STATE_DAMAGED"].includes(error.reason)) this.#lost.abort(error)
+        if (isLoss(error)) this.#lost.abort(error)
         throw error
       })
     })
+  }
+
+  async #writeOnce(changes: Changes): Promise<void> {
+    const stamped = () => new Map(changes).set(OWNER, this.#next)
+    if (!this.#store.writeIf) {
+      await this.#compare()
+      await this.#store.write(stamped())
+    } else if (!(await this.#store.writeIf(OWNER, this.#record, stamped()))) {
+      await this.#compare()
+      if (!(await this.#store.writeIf(OWNER, this.#record, stamped()))) throw stateTaken("the state")
+    }
+    this.#advance()
   }
 
   async #compare(): Promise<void> {

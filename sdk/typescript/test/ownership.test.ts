@@ -31,12 +31,8 @@ test("whatever the order of writes, failures, deletions and rollbacks, no write 
   for (let round = 0; round < 120; round++) {
     let [values, backup] = [new Map([["identity", identity as Uint8Array]]), new Map<string, Uint8Array>()]
     const outdated: string[] = []
-    // A client that could not write its record still reads. It misses a return to the very record that it has found.
-    let hasUnrecordedReader = false
-    const failure = (message: string, isClaim: boolean) => {
-      hasUnrecordedReader ||= isClaim
-      return new Error(message)
-    }
+    // A store has no transaction over a read and a write, so nobody can notice a takeover that is rolled back within one step.
+    const inFirstStep = new Set<string>()
     const delay = async () => {
       for (let turns = below(4) ** 3; turns > 0; turns--) await undefined
     }
@@ -48,13 +44,13 @@ test("whatever the order of writes, failures, deletions and rollbacks, no write 
       write: () => assert.fail("every write has a condition"),
       async writeIf(key, expected, changes) {
         await delay()
-        if (below(8) === 0) throw failure("the disk is full", !changes.has("history"))
+        if (below(8) === 0) throw new Error("the disk is full")
         if (!isSameValue(values.get(key), expected)) return false
         const [stored, written] = [historyOf(values.get("history")), historyOf(changes.get("history"))]
         if (written && written !== stored && written.slice(0, -1) !== stored) outdated.push(`${written} over ${stored}`)
         for (const [key, value] of changes) values.set(key, value as Uint8Array)
         await delay()
-        if (below(8) === 0) throw failure("the answer is lost", !changes.has("history"))
+        if (below(8) === 0) throw new Error("the answer is lost")
         return true
       },
       close: async () => {},
@@ -62,9 +58,10 @@ test("whatever the order of writes, failures, deletions and rollbacks, no write 
     const client = async (name: string) => {
       for (let waits = below(30); waits > 0; waits--) await delay()
       const state = await new Ownership({ id: "ann" }).acquire(store)
+      inFirstStep.add(name)
       let history = historyOf(await state.get("history"))
       while (!history.endsWith(name.repeat(6))) {
-        const write = state.write(new Map([["history", utf8(history + name)]]))
+        const write = state.write(new Map([["history", utf8(history + name)]])).finally(() => inFirstStep.delete(name))
         history += await write.then(
           () => name,
           () => (state.lost.aborted ? assert.rejects(state.verify()).then(() => Promise.reject(state.lost.reason)) : ""),
@@ -77,7 +74,7 @@ test("whatever the order of writes, failures, deletions and rollbacks, no write 
         const action = below(40)
         if (action < 6) backup = new Map(values)
         // A state that was never written to cannot be told from an empty store.
-        else if (action < 8 && values.has("owner") && !hasUnrecordedReader) values = new Map(action === 6 ? backup : [])
+        else if (action < 8 && values.has("owner") && inFirstStep.size === 0) values = new Map(action === 6 ? backup : [])
       }
     }
     for (const result of (await Promise.allSettled([client("a"), client("b"), client("c"), operator()])).slice(0, 3)) {
@@ -86,6 +83,25 @@ test("whatever the order of writes, failures, deletions and rollbacks, no write 
     assert.deepEqual(outdated, [], `round ${round}`)
   }
   assert.deepEqual([...outcomes].sort(), ["STATE_DAMAGED", "STATE_IN_USE", "done"])
+})
+
+test("a client whose write fails notices a takeover before a rollback can hide it", async () => {
+  let isFull = true
+  const store = new (class extends MemoryStore {
+    async writeIf(key: string, expected: Uint8Array | undefined, changes: Changes) {
+      if (isFull) throw new Error("no space left")
+      return isSameValue(await this.get(key), expected) && this.write(changes).then(() => true)
+    }
+  })()
+  const reader = await new Ownership({ id: "ann" }).acquire(store)
+  isFull = false
+  await (await new Ownership({ id: "ann" }).acquire(store)).write(new Map([["history", utf8("newer")]]))
+  const changes = new Map([["history", await reader.get("history")]])
+  isFull = true
+  await assert.rejects(reader.write(changes), { reason: "STATE_IN_USE" })
+  isFull = false
+  await store.write(new Map((await store.list("")).map(([key]) => [key, undefined])))
+  await assert.rejects(reader.write(changes), { reason: "STATE_IN_USE" })
 })
 
 const MISHAPS = ["taken", "emptied", "deleted", "replaced", "overwritten"] as const

@@ -36,6 +36,17 @@ fn data_of_another_cluster_is_refused() {
 }
 
 #[test]
+fn a_storage_that_is_only_bound_to_a_cluster_knows_no_revocations() {
+    let dir = TempDir::new().unwrap();
+    open(&dir).unwrap().bind("a").unwrap();
+    let store = Arc::new(open(&dir).unwrap());
+    assert_eq!(store.restrictions().unwrap(), (vec![], 0, false));
+    // Data that arrives later, as from a neighbour, does not make the list complete either.
+    GroupRows::new(Arc::clone(&store), group(1)).set_promise(&Promise::default()).unwrap();
+    assert_eq!(store.restrictions().unwrap(), (vec![], 0, false));
+}
+
+#[test]
 fn a_gateway_that_is_moved_to_another_cluster_starts_empty_and_keeps_its_former_data() {
     let dir = TempDir::new().unwrap();
     let open_for = |cluster| Store::open_for(dir.path(), cluster, &Randomness::from_os()).unwrap();

@@ -377,3 +377,25 @@ fn history_that_is_imported_while_a_forgotten_group_waits_to_be_left_is_kept() {
         ann.stop().await;
     });
 }
+
+#[test]
+fn a_rejoin_keeps_a_forgotten_group_that_waits_to_be_left() {
+    simulate(async |service| {
+        let (bob, (ann, transport)) =
+            (person(service, "bob").await, open(service, ANN, Invitations::Accept).await);
+        let bobs = with_ann(&bob, GroupKind::Mls).await;
+        ann.sync().await.unwrap();
+        let anns = ann.handle(bobs.id().clone());
+        transport.faults().is_offline = true;
+        assert!(anns.leave().await.unwrap_err().is_temporary);
+        anns.forget().await.unwrap();
+        transport.faults().is_offline = false;
+        ann.client().rejoin(&ann.client().group_ids().unwrap()[0]).await.unwrap();
+        ann.start().await.unwrap();
+        bobs.sync().await.unwrap();
+        say(&bobs, "after").await;
+        until("Ann has the message", || texts(&anns) == ["after"]).await;
+        assert_eq!(ann.groups().unwrap(), [anns]);
+        ann.stop().await;
+    });
+}
