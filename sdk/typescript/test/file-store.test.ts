@@ -226,6 +226,23 @@ test("a file that a crash has left on a full disk can be read", { skip: withoutL
   assert.deepEqual(await contents(`${path}.copy`), { a: "before", b: "after" })
 })
 
+test("a file that a crash has left can be written although the disk has no room for a copy", async (t) => {
+  const path = await newPath()
+  const first = await FileStore.open(path)
+  await first.write(changes({ a: "before" }))
+  await writeFile(`${path}.copy`, await readFile(path)).finally(() => first.close())
+  const handle = await open(`${path}.copy`)
+  const [{ ino }, prototype] = [await handle.stat(), Object.getPrototypeOf(handle)]
+  await handle.close()
+  t.mock.method(prototype, "datasync", async function (this: typeof handle) {
+    if ((await this.stat()).ino !== ino) throw Object.assign(new Error("no space left"), { code: "ENOSPC" })
+  })
+  const store = await FileStore.open(`${path}.copy`)
+  await store.write(changes({ a: undefined, b: "after" }))
+  await store.close()
+  assert.deepEqual(await contents(`${path}.copy`), { b: "after" })
+})
+
 test("a write for which the disk has too little room fails, and spoils nothing", { skip: withoutLinux }, async () => {
   const path = await newPath()
   const store = await FileStore.open(path)

@@ -11,7 +11,7 @@ import { connect, createServer, type Server } from "node:net"
 import { hostname, tmpdir } from "node:os"
 import { basename, dirname, join } from "node:path"
 import { setTimeout } from "node:timers/promises"
-import { ConcordatError } from "../error.js"
+import { ConcordatError, STATE_UNWRITABLE } from "../error.js"
 
 /** The longest path of a socket on every system. */
 const ADDRESS_BYTES = 100
@@ -72,7 +72,9 @@ export class Claim {
       throw inUse(state)
     } catch (error) {
       await (claim ? claim.release() : held.delete(state))
-      throw error
+      if (!["ENOSPC", "EDQUOT"].includes((error as NodeJS.ErrnoException).code ?? "")) throw error
+      const message = `${state} cannot be locked, because its file system has no room for another file: delete any file there`
+      throw new ConcordatError(STATE_UNWRITABLE, message, {}, true, 0, { cause: error })
     }
   }
 
