@@ -245,11 +245,12 @@ impl Ordered {
                 .as_ref()
                 .map_or(submission.command.after_void, |roster| roster.version.void_seq),
         };
-        let is_opaque_resync = permission == Permission::Full
+        let is_resync = permission == Permission::Full
             && submission.message.sender == Sender::NewMemberCommit
-            && submission.group_info.is_some()
-            && roster.as_ref().is_some_and(|roster| roster.handshakes == Handshakes::Opaque);
-        let Validated { evidence, ticket, tree } = match delivery.validator.check(handshake).await {
+            && submission.group_info.is_some();
+        let is_opaque_resync =
+            is_resync && roster.as_ref().is_some_and(|roster| roster.handshakes == Handshakes::Opaque);
+        let Validated { mut evidence, ticket, tree } = match delivery.validator.check(handshake).await {
             // The state is only the last committer's claim, and must not keep a member from resyncing.
             Err(GatewayError::CommitInvalid(_)) if is_opaque_resync => Validated {
                 evidence: Some(without_state(bytes, submission.group_info.as_deref())),
@@ -257,6 +258,11 @@ impl Ordered {
             },
             validated => validated?,
         };
+        // The tree is lost, so nobody has the leaves that were added since the last GroupInfo. A member gains nothing by leaving out
+        // others: it could as well list Remove proposals, which cannot be verified either.
+        if let Some(Evidence::Unchecked { removes_at_most, .. }) = evidence.as_mut().filter(|_| is_resync) {
+            *removes_at_most = usize::MAX;
+        }
         if permission == Permission::IfVerified && ticket.is_none() {
             return Err(Denial::Stranger.into());
         }
@@ -269,8 +275,10 @@ impl Ordered {
             change = self.judge(delivery, submission, *roster, (evidence, tree)).await?;
         }
         if let Some((roster, delta)) = &change {
+            let is_commit = submission.message.kind == MessageKind::Commit;
             submission.command.roster = Some(Box::new(pb::RosterChange {
-                void_seq: roster.version.void_seq,
+                // Nodes look up the newest void only for a commit.
+                void_seq: if is_commit { roster.version.void_seq } else { 0 },
                 membership: change_out(&delta.change),
                 judged_seq: roster.changed_seq.unwrap_or_default(),
                 ..(&delta.roster).into()

@@ -141,6 +141,9 @@ pub const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// Maximum delay before a retry.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
+/// How often a running member that cannot rejoin a group asks whether it has a new commit.
+pub(crate) const WAY_BACK_INTERVAL: Duration = Duration::from_secs(15);
+
 /// Maximum delay after losing to another commit in a DeMLS group, where many members commit at once after a
 /// partition.
 pub const LOSS_PAUSE_MAX: Duration = Duration::from_millis(400);

@@ -21,6 +21,15 @@ enum Parents {
 }
 
 impl Tree {
+    /// The tree after Remove proposals for these leaves.
+    ///
+    /// # Errors
+    /// Fails if a leaf is blank, or is named twice.
+    pub fn without_leaves(mut self, leaves: &[u32]) -> Result<Self, Invalid> {
+        self.replace_leaves(&Vec::from_iter(leaves.iter().map(|index| (*index, None))))?;
+        Ok(self)
+    }
+
     /// Applies Update (`Some`) and Remove (`None`) proposals for distinct leaves, and then truncates the tree.
     pub(crate) fn replace_leaves(&mut self, leaves: &[(u32, Option<LeafNode<'_>>)]) -> Result<(), Invalid> {
         let mut changes: Vec<Change<'_>> =

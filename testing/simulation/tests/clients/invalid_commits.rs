@@ -7,17 +7,21 @@ use concordat_proto::{
     gateway::v1::{self as pb, SubmitRequest, submit_response::Outcome},
     log::v1::{Head, Reason, WelcomeRecipient},
 };
+use futures::future::join_all;
 use group_log::{Commit, Content, StateId, Submission, group_info, roles};
 use mls_client::{
-    CallError, Client, DEFAULT_CIPHERSUITE as SUITE, GroupId, GroupKind, GrpcTransport, NewGroup, Options,
-    Rights, Status, Store, Transport,
+    CallError, Client, DEFAULT_CIPHERSUITE as SUITE, EventKind, GroupId, GroupKind, GroupView, GrpcTransport,
+    NewGroup, Options, Rights, Status, Store, Transport,
 };
-use openmls::prelude::{
-    BasicCredential, Capabilities, CredentialWithKey, Extension, ExtensionType, Extensions, KeyPackage,
-    LeafNodeParameters, MIXED_CIPHERTEXT_WIRE_FORMAT_POLICY, MIXED_PLAINTEXT_WIRE_FORMAT_POLICY, MlsGroup,
-    MlsGroupJoinConfig, MlsMessageBodyIn, MlsMessageIn, MlsMessageOut, OpenMlsCrypto, OpenMlsProvider,
-    ProtocolVersion, StagedWelcome, UnknownExtension, WireFormatPolicy,
-    tls_codec::{Deserialize, Serialize, VLByteSlice},
+use openmls::{
+    credentials::NewSignerBundle,
+    prelude::{
+        BasicCredential, Capabilities, CredentialWithKey, Extension, ExtensionType, Extensions, KeyPackage,
+        LeafNodeParameters, MIXED_CIPHERTEXT_WIRE_FORMAT_POLICY, MIXED_PLAINTEXT_WIRE_FORMAT_POLICY,
+        MlsGroup, MlsGroupJoinConfig, MlsMessageBodyIn, MlsMessageIn, MlsMessageOut, OpenMlsCrypto,
+        OpenMlsProvider, ProtocolVersion, StagedWelcome, UnknownExtension, WireFormatPolicy,
+        tls_codec::{Deserialize, Serialize, VLByteSlice},
+    },
 };
 use openmls_basic_credential::SignatureKeyPair;
 use openmls_rust_crypto::OpenMlsRustCrypto;
@@ -25,7 +29,7 @@ use testbed::ordering::group_command;
 
 use crate::support::{
     DATA_SHARD, FaultyTransport, Member, QUIET, SITES, Service, assert_agreement, gather, id, impatient,
-    simulate, simulate_seeds, texts,
+    simulate, simulate_seeds, texts, until,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -195,6 +199,42 @@ impl Stock {
             welcome: welcome.unwrap_or_default(),
             ..SubmitRequest::default()
         }
+    }
+
+    /// A commit that only gateways can follow, and which this member has merged. Its leaf gets the signature key of `renewed`.
+    fn invalid_change(
+        &self,
+        mls: &mut MlsGroup,
+        renewed: &Stock,
+        remove: &[u8],
+        add: Vec<KeyPackage>,
+    ) -> Vec<u8> {
+        let Stock { provider, signer, .. } = self;
+        let removed = mls.members().find(|member| member.credential.serialized_content() == remove).unwrap();
+        let new = NewSignerBundle { signer: &renewed.signer, credential_with_key: renewed.credential() };
+        let builder = mls.commit_builder().propose_removals([removed.index]).propose_adds(add);
+        let built = builder.load_psks(provider.storage()).unwrap().build_with_new_signer(
+            provider.rand(),
+            provider.crypto(),
+            signer,
+            new,
+            |_| true,
+        );
+        let mut message = encoded(built.unwrap().stage_commit(provider).unwrap().into_commit()).to_vec();
+        mls.merge_pending_commit(provider).unwrap();
+        *message.last_mut().unwrap() ^= 1;
+        message
+    }
+
+    /// A KeyPackage that a client has published.
+    fn key_package_of(&self, member: &Member) -> KeyPackage {
+        let package = member.transport.faults().last_key_packages.last().unwrap().clone();
+        let MlsMessageBodyIn::KeyPackage(package) =
+            MlsMessageIn::tls_deserialize_exact(package).unwrap().extract()
+        else {
+            unreachable!()
+        };
+        package.validate(self.provider.crypto(), ProtocolVersion::Mls10).unwrap()
     }
 
     /// Returns one key update, and merges another whose leaf has a GREASE extension.
@@ -453,6 +493,99 @@ fn a_substitute_undoes_no_removal_that_its_author_has_missed() {
     });
 }
 
+#[test]
+fn members_recover_if_the_gateway_has_lost_the_tree_and_the_members_have_changed() {
+    simulate(async |service| {
+        let (mal, members) = (
+            Stock::new(service, "mal"),
+            clients(service, &["ann", "bob", "eve"], Handshakes::Public, &Options::default()),
+        );
+        let [ann, bob, eve] = &members[..] else { unreachable!() };
+        let group = gather(&members, NewGroup::default()).await;
+        let mut mls = mal.join(service, ann, &group, Handshakes::Public).await;
+        mal.submit(mal.commit(&mut mls, None)).await.unwrap();
+        let puppets = ["one", "two"].map(|name| Stock::new(service, name).key_package());
+        let message = mal.invalid_change(&mut mls, &mal, b"eve", puppets.into()).into();
+        mal.submit(SubmitRequest { message, ..SubmitRequest::default() }).await.unwrap();
+
+        // More messages than a gateway looks back.
+        let (node, epoch) = (service.world.ground().client, mal.head(&group).await.epoch);
+        for batch in 0..36 {
+            let commands = Vec::from_iter((0..250).map(|number| {
+                let content = Content::Application { message: format!("{batch} {number}").into() };
+                let (group_id, author) = (group.clone(), id("mal"));
+                group_command(Submission { group_id, author, epoch, parent_state_id: None, content })
+            }));
+            let submit = |command| node.submit(DATA_SHARD, command, Duration::from_secs(10));
+            join_all(commands.iter().map(submit)).await.into_iter().for_each(|done| _ = done.unwrap());
+        }
+        assert!(mal.calls().get_public_state(group.to_bytes()).await.unwrap().accepts_any_state);
+
+        assert_eq!(ann.sync(&group).await.unwrap().members, [b"ann", b"bob", b"mal"]);
+        assert!(eve.rejoin(&group).await.is_err());
+        assert_recovery(&[ann, bob], &group).await;
+    });
+}
+
+#[test]
+fn members_recover_by_themselves_if_an_invalid_commit_replaces_every_signed_leaf() {
+    for kind in [GroupKind::Mls, GroupKind::Demls] {
+        simulate(async |service| {
+            let (mal, renewed) = (Stock::new(service, "mal"), Stock::new(service, "mal"));
+            // Two members stay offline, so the commit is not voided.
+            let members =
+                clients(service, &["ann", "bob", "cy", "dan"], Handshakes::Public, &Options::default());
+            let [ann, bob, ..] = &members[..] else { unreachable!() };
+            ann.publish_key_packages().await.unwrap();
+            let group = gather(&members, NewGroup { kind, ..NewGroup::default() }).await;
+            let mut mls = mal.join(service, ann, &group, Handshakes::Public).await;
+            let mut message = mal.invalid_change(&mut mls, &renewed, b"ann", vec![mal.key_package_of(ann)]);
+            if kind == GroupKind::Demls {
+                message.extend(vector(&[7; 32]));
+            }
+            let (group_info, parent_state_id) =
+                (renewed.group_info(&mls, kind, Flaw::None), mal.head(&group).await.state_id);
+            let request =
+                SubmitRequest { message: message.into(), group_info, parent_state_id, ..Default::default() };
+            mal.submit(request).await.unwrap();
+
+            // Nothing in the new state is Ann's, so she has to wait for another member.
+            let (mut events, running) = (ann.events(), ann.start());
+            while !matches!(events.recv().await.unwrap().kind, EventKind::LogRejected { .. }) {}
+            let resynced = bob.sync(&group).await.unwrap();
+            assert_eq!(resynced.status, Status::Active);
+            let is_back = |view: GroupView| view.status == Status::Active && view.epoch > resynced.epoch;
+            until("Ann has resynced", || is_back(ann.group(&group).unwrap())).await;
+            running.stop().await;
+            assert_recovery(&[ann, bob], &group).await;
+        });
+    }
+}
+
+#[test]
+fn a_member_can_leave_after_a_void() {
+    simulate(async |service| {
+        let (mal, members) = (
+            Stock::new(service, "mal"),
+            clients(service, &["ann", "bob"], Handshakes::Public, &Options::default()),
+        );
+        let [ann, bob] = &members[..] else { unreachable!() };
+        let group = gather(&members, NewGroup::default()).await;
+        let mut mls = mal.join(service, ann, &group, Handshakes::Public).await;
+        mal.submit(mal.invalid_commit(service, &mut mls, GroupKind::Mls, Flaw::None).await).await.unwrap();
+        let commit_seq = mal.head(&group).await.seq;
+        for member in &members {
+            let report = pb::ReportCommitRequest { group_id: group.to_bytes(), commit_seq };
+            member.transport.gateway().report_commit(report).await.unwrap();
+        }
+        assert!(mal.head(&group).await.void_seq > 0);
+        bob.leave(&group).await.unwrap();
+        ann.sync(&group).await.unwrap();
+        ann.update(&group).await.unwrap();
+        assert_eq!(ann.group(&group).unwrap().members, [b"ann", b"mal"]);
+    });
+}
+
 fn for_both(test: impl AsyncFn(&Service, Handshakes, &[&str])) {
     simulate(async |service| {
         test(service, Handshakes::Public, &["ann", "bob", "eve"]).await;
@@ -480,13 +613,7 @@ fn a_guest_does_not_disrupt_the_group_of_a_program_that_publishes_no_group_info(
             .create_group(pb::CreateGroupRequest { group_info, kind, ..Default::default() })
             .await
             .unwrap();
-        let package = ann.transport.faults().last_key_packages[0].clone();
-        let MlsMessageBodyIn::KeyPackage(package) =
-            MlsMessageIn::tls_deserialize_exact(package).unwrap().extract()
-        else {
-            unreachable!()
-        };
-        let package = package.validate(bot.provider.crypto(), ProtocolVersion::Mls10).unwrap();
+        let package = bot.key_package_of(ann);
         let key_package_ref = package.hash_ref(bot.provider.crypto()).unwrap().as_slice().to_vec().into();
         let recipients = vec![WelcomeRecipient { client_id: "ann".into(), key_package_ref }];
         bot.submit(SubmitRequest { recipients, ..bot.commit(&mut mls, Some(package)) }).await.unwrap();

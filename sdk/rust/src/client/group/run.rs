@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use concordat_proto::gateway::v1::Mode;
+use concordat_proto::gateway::v1::{GetHeadRequest, Mode};
 use group_log::ChainError;
 
 use super::GroupDriver;
@@ -11,7 +11,7 @@ use crate::{
     error::Error,
     event::EventKind,
     intents::{Goal, RevokedMembers},
-    limits::{LOST_BRANCH_WAIT, PROPOSAL_COMMIT_DELAY},
+    limits::{LOST_BRANCH_WAIT, PROPOSAL_COMMIT_DELAY, WAY_BACK_INTERVAL},
     runtime::{Instant, sleep, timeout_at},
 };
 
@@ -23,12 +23,39 @@ impl GroupDriver<'_> {
     /// Follows the group and completes its pending work, until this client is no longer a member. What it rarely does is boxed, because
     /// every group has this future in memory.
     pub(crate) async fn run_group(&self, handle: &ListenHandle) {
-        tokio::select! {
-            () = self.follow( handle) => {}
-            () = self.keep_driving() => {}
-            () = self.rotate_keys() => {}
+        let mut tried_at = None;
+        loop {
+            tokio::select! {
+                () = self.follow(handle) => {}
+                () = self.keep_driving() => {}
+                () = self.rotate_keys() => {}
+            }
+            self.finish_forgetting();
+            if !Box::pin(self.wait_for_way_back(&mut tried_at)).await {
+                return;
+            }
         }
-        self.finish_forgetting();
+    }
+
+    /// A member whose resync has failed for good tries again after each commit or void, because another member's resync brings a
+    /// usable GroupInfo. `tried_at` is the head before its last attempt. Returns false if there is nothing to wait for.
+    async fn wait_for_way_back(&self, tried_at: &mut Option<(u64, u64)>) -> bool {
+        let is_lost = || self.record().is_ok_and(|record| record.has_lost_its_place());
+        if !is_lost() {
+            return false;
+        }
+        loop {
+            let changed = self.state().changed.notified();
+            if !is_lost() {
+                return self.follows();
+            }
+            let request = GetHeadRequest { group_id: self.group.to_bytes(), linearizable: false };
+            match self.transport().get_head(request).await.map(|head| Some((head.void_seq, head.epoch))) {
+                Ok(head) if std::mem::replace(tried_at, head) != head => return true,
+                Err(error) if !error.is_temporary() => return false,
+                _ => _ = timeout_at(Instant::now() + WAY_BACK_INTERVAL, changed).await,
+            }
+        }
     }
 
     async fn follow(&self, handle: &ListenHandle) {

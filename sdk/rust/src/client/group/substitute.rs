@@ -8,7 +8,7 @@ use super::GroupDriver;
 use crate::{
     error::Error,
     groups::common::{
-        substitute::{is_run_by_another_program, substitutes},
+        substitute::{Link, is_run_by_another_program, substitutes},
         wire,
     },
     model::{CallError, ExternalJoinReason, MemberId},
@@ -73,8 +73,12 @@ impl GroupDriver<'_> {
             Err(error) if is_unusable(&error) => {}
             begun => return begun,
         }
-        let trusts_gateway = reason == ExternalJoinReason::Unvouched;
-        for external in substitutes(self.crypto(), self.me(), (&at, &offered), &held, trusts_gateway) {
+        let link = match reason {
+            ExternalJoinReason::Unvouched => Link::Trusted,
+            _ if is_stuck(&record) => Link::OwnLeaf,
+            _ => Link::None,
+        };
+        for external in substitutes(self.crypto(), self.me(), (&at, &offered), &held, link) {
             match self.join_from(&head, external, reason, inviter.clone()).await {
                 Err(error) if is_unusable(&error) => {
                     tracing::debug!(%error, "a substitute GroupInfo is unusable")

@@ -14,10 +14,13 @@ use openmls::prelude::{
 };
 use openmls_rust_crypto::RustCrypto;
 use openmls_traits::{crypto::OpenMlsCrypto, random::OpenMlsRand, signatures::Signer};
-use public_group::wire::{
-    GroupContext, GroupInfo, LeafNode, Message, TreeNode,
-    extension_type::{EXTERNAL_PUB, RATCHET_TREE},
-    tree_nodes,
+use public_group::{
+    Suite, Tree,
+    wire::{
+        GroupContext, GroupInfo, LeafNode, Message, TreeNode,
+        extension_type::{EXTERNAL_PUB, RATCHET_TREE},
+        tree_nodes,
+    },
 };
 
 use super::{External, identity::Identity};
@@ -42,31 +45,48 @@ pub(crate) fn is_run_by_another_program(held: &Resync, creator: &[u8]) -> bool {
     leaves.peek().is_some() && leaves.all(|(_, leaf)| !leaf.capabilities.is_of_client_library())
 }
 
+/// What ties the state that a gateway offers to this client's group, if no known member has signed a leaf of it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Link {
+    None,
+    /// The client is stuck at a commit in its own log, and the state must have its leaf. The commit may have replaced every signed leaf.
+    /// Only a gateway can forge both, and it could as well copy a signed leaf from the real tree.
+    OwnLeaf,
+    /// The app trusts the gateway.
+    Trusted,
+}
+
 /// The substitutes to try for the head `at`, best first: for the state that the gateway has `offered`, and for the one that this client
-/// `held`. With `trusts_gateway`, no known member has to vouch for the offered state.
+/// `held`.
 pub(crate) fn substitutes(
     crypto: &RustCrypto,
     me: &Identity,
     (at, offered): (&External, &GetGroupInfoResponse),
     held: &Resync,
-    trusts_gateway: bool,
+    link: Link,
 ) -> Vec<External> {
     let required: BTreeSet<&[u8]> = offered.required_members.iter().map(|id| &id[..]).collect();
     let substitute = |state: State<'_>| {
-        let members = || state.leaves().map(|(_, leaf)| leaf.credential.content).collect::<BTreeSet<_>>();
-        let group_info =
-            (required.is_empty() || required == members()).then(|| state.sign(crypto, me, at))??;
+        let is_removed =
+            |leaf: &LeafNode<'_>| !required.is_empty() && !required.contains(leaf.credential.content);
+        let removed =
+            Vec::from_iter(state.leaves().filter(|(_, leaf)| is_removed(leaf)).map(|(index, _)| index));
+        let group_info = state.sign(crypto, me, at, &removed)?;
         Some(External { group_info, self_removes: Vec::new(), ..at.clone() })
     };
     let own = State::read(&held.public_state);
     // An older state may have members whose removal this client has seen.
     let oldest = own.map_or(0, |own| own.info.context.epoch);
+    let newer = State::read(&offered.group_info).filter(|state| state.info.context.epoch >= oldest);
+    let own_leaf = |state: Option<State<'_>>| {
+        state?.leaf_of(me).map(|(index, leaf)| (index, leaf.encryption_key.to_vec()))
+    };
+    let is_linked = link == Link::Trusted
+        || (link == Link::OwnLeaf && own_leaf(own).is_some_and(|leaf| Some(leaf) == own_leaf(newer)));
     // This client's own signature on the substitute proves nothing.
     let is_vouched = |external: &External| {
-        trusts_gateway
-            || external.read().is_ok_and(|published| held.members.vouches_for_tree(crypto, &published))
+        is_linked || external.read().is_ok_and(|published| held.members.vouches_for_tree(crypto, &published))
     };
-    let newer = State::read(&offered.group_info).filter(|state| state.info.context.epoch >= oldest);
     let own = own.filter(|_| offered.accepts_any_state);
     newer.and_then(substitute).filter(is_vouched).into_iter().chain(own.and_then(substitute)).collect()
 }
@@ -93,17 +113,24 @@ impl<'a> State<'a> {
         })
     }
 
-    /// A GroupInfo that puts this state into the epoch of `at`. `None` if this client has no leaf in it.
-    fn sign(self, crypto: &RustCrypto, me: &Identity, at: &External) -> Option<Vec<u8>> {
-        let (signer, _) = self.leaves().find(|(_, leaf)| leaf.signature_key == me.signature_key())?;
+    fn leaf_of(self, me: &Identity) -> Option<(u32, LeafNode<'a>)> {
+        self.leaves().find(|(_, leaf)| leaf.signature_key == me.signature_key())
+    }
+
+    /// A GroupInfo that puts this state, without the `removed` leaves, into the epoch of `at`. `None` if this client has no leaf in it.
+    fn sign(self, crypto: &RustCrypto, me: &Identity, at: &External, removed: &[u32]) -> Option<Vec<u8>> {
+        let (signer, _) = self.leaf_of(me).filter(|(index, _)| !removed.contains(index))?;
+        let tree = Tree::decode(Suite::try_from(self.info.context.cipher_suite).ok()?, self.tree).ok()?;
+        let tree = tree.without_leaves(removed).ok()?;
+        let (tree_hash, tree) = (tree.hash(), tree.encode());
         let suite = me.ciphersuite();
         let seed = zeroize::Zeroizing::new(crypto.random_vec(suite.hash_length()).ok()?);
         let key = crypto.derive_hpke_keypair(suite.hpke_config(), &seed).ok()?.public;
         let key = VLByteSlice(&key).tls_serialize_detached().ok()?;
         let dmls_epoch = vec![0; suite.hash_length()];
-        let mut extensions = vec![(RATCHET_TREE, self.tree), (EXTERNAL_PUB, &key[..])];
+        let mut extensions = vec![(RATCHET_TREE, &tree[..]), (EXTERNAL_PUB, &key[..])];
         extensions.extend((at.kind == GroupKind::Demls).then_some((EPOCH_EXTENSION, &dmls_epoch[..])));
-        let context = GroupContext { epoch: at.epoch, ..self.info.context }.encode();
+        let context = GroupContext { epoch: at.epoch, tree_hash: &tree_hash, ..self.info.context }.encode();
         let sign = |content: &[u8]| me.signer().sign(content).ok();
         group_info::encode((&context, self.info.confirmation_tag), &extensions, signer, sign)
     }
