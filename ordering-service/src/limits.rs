@@ -181,6 +181,8 @@ pub(crate) const PEER_MESSAGE_BYTES: usize = 24 << 20;
 pub(crate) const LANE_REQUESTS: usize = 64;
 /// Entry bytes of one lane that are not answered yet (a single larger request is sent alone).
 pub(crate) const LANE_BYTES: usize = 16 << 20;
+/// A lane that ends with more unanswered bytes resets its stream. Fewer cost less to send than a new stream.
+pub(crate) const ABANDONED_BYTES: usize = 64 << 10;
 /// Lanes of one replication stream.
 pub(crate) const LANES_PER_STREAM: usize = 1_024;
 /// Messages of a replication stream that wait for the network, in each direction.

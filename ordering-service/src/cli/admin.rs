@@ -324,7 +324,9 @@ pub(super) async fn run(mut admin: Admin) -> anyhow::Result<()> {
         }
         Call::Remove { node_id } => {
             client.remove(RemoveRequest { node_id }).await.map_err(told)?;
-            println!("node {node_id} is removed; stop it, and never reuse its id");
+            println!(
+                "node {node_id} is removed; stop it. It can join again only with an empty data directory"
+            );
         }
         Call::Shrink(args) => shrink::run(&mut client, &args).await?,
         Call::Gateways => gateways::list(&network, client).await?,

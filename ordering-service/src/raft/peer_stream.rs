@@ -195,6 +195,16 @@ struct Session<S> {
     ended: bool,
 }
 
+impl<S> Drop for Session<S> {
+    /// A message cannot be cut short within its stream. After an election, the former leader's would take a slow link from the new leader.
+    fn drop(&mut self) {
+        let link = &self.lane.link;
+        if self.bytes_under_way > limits::ABANDONED_BYTES && link.lanes.lock().take().is_some() {
+            link.progress.cancel();
+        }
+    }
+}
+
 impl Lane {
     /// Sends all of `input`, a bounded part of it ahead of the answers, and returns the answers in order. Ends with an error
     /// when an answer is owed, and for `progress_limit` none has come and the link has carried nothing towards one.

@@ -41,22 +41,37 @@ const GREETING_BYTES: usize = 256;
 /// Counts bytes that have crossed the link while a body waited for its turn, its own and those of others. As long as the count changes,
 /// the body is held up by a link that works. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Progress(Arc<AtomicU64>);
+pub struct Progress(Arc<Counts>);
+
+#[derive(Debug, Default)]
+struct Counts {
+    bytes: AtomicU64,
+    cancellations: AtomicU64,
+}
 
 impl Progress {
     /// The count.
     pub fn bytes(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.0.bytes.load(Ordering::Relaxed)
     }
 
     /// Counts more.
     pub fn add(&self, bytes: usize) {
-        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.0.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Starts again at 0.
     pub fn reset(&self) {
-        self.0.store(0, Ordering::Relaxed);
+        self.0.bytes.store(0, Ordering::Relaxed);
+    }
+
+    /// Fails the bodies that are being sent with this count, before their next piece. That resets their streams.
+    pub fn cancel(&self) {
+        self.0.cancellations.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn cancellations(&self) -> u64 {
+        self.0.cancellations.load(Ordering::Relaxed)
     }
 }
 
@@ -115,7 +130,8 @@ impl Pacer {
             state.next_body += 1;
             state.next_body
         };
-        Body::new(Paced { pacer: self.clone(), id, body, rest: Bytes::new(), has_begun: false, progress })
+        let (pacer, cancellations) = (self.clone(), progress.cancellations());
+        Body::new(Paced { pacer, id, body, rest: Bytes::new(), has_begun: false, progress, cancellations })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -167,6 +183,8 @@ struct Paced {
     rest: Bytes,
     has_begun: bool,
     progress: Progress,
+    /// Those of `progress` before this body.
+    cancellations: u64,
 }
 
 impl Paced {
@@ -204,6 +222,9 @@ impl http_body::Body for Paced {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
+        if this.progress.cancellations() != this.cancellations {
+            return Poll::Ready(Some(Err(Status::cancelled("the rest is no longer needed"))));
+        }
         while this.rest.is_empty() {
             match ready!(Pin::new(&mut this.body).poll_frame(cx)?).map(Frame::into_data) {
                 Some(Ok(data)) => this.rest = data,
@@ -263,5 +284,23 @@ impl Network for Dialing {
 
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Incoming>> {
         self.network.listen(address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::{BodyExt, Full};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_cancelled_body_sends_no_further_piece_and_a_later_one_is_unaffected() {
+        let (pacer, progress) = (Pacer::default(), Progress::default());
+        let large = || pacer.pace(Body::new(Full::new(Bytes::from(vec![0; 1 << 20]))), progress.clone());
+        let mut first = large();
+        assert!(first.frame().await.unwrap().is_ok());
+        progress.cancel();
+        assert!(first.frame().await.unwrap().is_err());
+        assert!(large().frame().await.unwrap().is_ok());
     }
 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 /// Like TCP's initial window.
 const INITIAL_BYTES: usize = 16 << 10;
-const MIN_BYTES: usize = 2 << 10;
+/// One piece. Five voters behind one link can be twenty senders.
+const MIN_BYTES: usize = 1 << 10;
 const MAX_BYTES: usize = 16 << 20;
 /// Growth in the first round trip after a late one. It doubles in each further one. All senders take the same steps, so their shares converge.
 const STEP_BYTES: usize = 256;
