@@ -1,5 +1,5 @@
 # The few commands of this project. `make help` lists them.
-# Daily work, tests and demos share the profile `dev`, in which our own code is not optimized; what is installed or measured is built with
+# Daily work, tests and demos share the profile `dev`, which compiles quickly; what is installed or measured is built with
 # `release`. Each of the two has one RocksDB library for this machine: see scripts/rocksdb.sh.
 
 SHELL := /bin/bash
@@ -14,15 +14,17 @@ build bench pgo: ROCKSDB := --release
 deb: ROCKSDB := $(if $(filter dev,$(PROFILE)),,--release)
 build deb bench: export ROCKSDB_LIB_DIR = $(shell scripts/rocksdb.sh $(ROCKSDB) --print)
 
-# More than there are cores: most tests wait for servers of their own. Those in .config/depends-on-load.txt run alone.
-export RUST_TEST_THREADS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 3)))
-
 CARGO ?= cargo
 # Extra arguments: `make demo ARGS="--quick --seed 7"`, `make test ARGS="-p group-log"`.
 ARGS ?=
 # Always the same packages: where others are chosen, other features of dependencies are, and half of them are compiled again.
-PROGRAMS := --locked --workspace --bins
+BUILD = $(CARGO) build --locked --workspace $(if $(QUICK),$(UNOPTIMIZED))
+SERVERS := --bin ordering-service --bin mls-gateway --bin mls-client --bin concordat-certs
 TARGET_DIR = $(or $(CARGO_TARGET_DIR),target)
+# Optimizing the servers saves the whole suite more time than it takes. It does not pay for a first demo, or for one test after an edit in a server.
+export UNOPTIMIZED := $(foreach crate,ordering-service concordat-gateway,--config profile.dev.package.$(crate).opt-level=0)
+FIRST_RUN = $(if $(wildcard $(TARGET_DIR)/debug/simulate),,$(UNOPTIMIZED))
+test test-programs references upgrade-check: export RUSTC_WRAPPER ?= $(CURDIR)/scripts/rustc-for-tests.sh
 
 .PHONY: help
 help: ## List the commands
@@ -30,12 +32,12 @@ help: ## List the commands
 
 .PHONY: demo
 demo: ready ## Real processes and MLS groups, with TLS and tokens: a leader's crash, a partition that heals, a voyage; prove the result
-	$(CARGO) build $(PROGRAMS)
+	$(BUILD) $(FIRST_RUN) $(SERVERS) --bin concordat-demo
 	$(TARGET_DIR)/debug/concordat-demo $(ARGS)
 
 .PHONY: dev
 dev: ready ## Three nodes and a gateway in one process, to try clients on, with a page for browsers; the programs are in target/debug
-	$(CARGO) build $(PROGRAMS)
+	$(BUILD) $(FIRST_RUN) $(SERVERS) --bin concordat-echo
 	@$(MAKE) --no-print-directory page || echo "Going on without the page."
 	$(TARGET_DIR)/debug/mls-gateway dev $(ARGS)
 
@@ -51,17 +53,17 @@ bench: ready ## Measure against etcd and JetStream on this machine; ARGS="peers 
 
 .PHONY: demo-mesh
 demo-mesh: ready ## Seven gateways whose links come and go, and the proof of what twelve members of a DGroup got; ARGS=--quick
-	$(CARGO) build $(PROGRAMS)
+	$(BUILD) $(FIRST_RUN) $(SERVERS) --bin concordat-demo-mesh
 	$(TARGET_DIR)/debug/concordat-demo-mesh $(ARGS)
 
 .PHONY: demo-netsplit
 demo-netsplit: ready ## Only the second act of the demo: three sites, whose network splits and heals
-	$(CARGO) build $(PROGRAMS)
+	$(BUILD) $(FIRST_RUN) $(SERVERS) --bin concordat-demo
 	$(TARGET_DIR)/debug/concordat-demo --act two $(ARGS)
 
 .PHONY: demo-regions
 demo-regions: ready ## A region joins a running cluster, keeps giving final answers while it is cut off, and is moved and retired; prove the result; ARGS=--quick
-	$(CARGO) build $(PROGRAMS)
+	$(BUILD) $(FIRST_RUN) $(SERVERS) --bin concordat-demo
 	$(TARGET_DIR)/debug/concordat-demo --act regions $(ARGS)
 
 .PHONY: build
@@ -73,15 +75,15 @@ pgo: ready ## Build both services by a profile of their work, as releases are: f
 	scripts/pgo.sh
 
 .PHONY: programs
-programs: ready ## Build all programs, for tests and demos: they are in target/debug
-	$(CARGO) build $(PROGRAMS)
+programs: ready ## Build all programs and the library for apps, for tests and demos: they are in target/debug
+	$(BUILD) --bins --lib
 
 .PHONY: test-programs
-test-programs: programs
+test-programs: ready
 	$(CARGO) test --locked --workspace --tests --no-run
 
 .PHONY: test
-test: programs ## Run the Rust tests, those on real processes included, and check the chart; SLOW=1 adds the slowest, CONCORDAT_SEED=7 repeats a run
+test: ready ## Run the Rust tests, those on real processes included, and check the chart; SLOW=1 adds the slowest, QUICK=1 compiles the servers sooner
 	@CARGO="$(CARGO)" scripts/test.sh $(ARGS)
 
 .PHONY: features
@@ -95,17 +97,8 @@ references: programs ## Generate the pages on the gRPC API, the settings and the
 	CONCORDAT_WRITE_REFERENCES=1 $(CARGO) test --locked --workspace --lib --test processes references::
 
 .PHONY: nightly
-nightly: ## Everything that is too slow for every change (docs/internals/testing.md); a flaky test fails it; hours
-	FAIL_ON_FLAKY=1 $(MAKE) --keep-going new-seeds bugs timeline-bugs features lint-web demo demo-mesh demo-regions packages kubernetes install-check fuzz \
-		phone-targets compatibility upgrade-check
-
-.PHONY: new-seeds
-new-seeds: ## All tests, the search of the fork rules and an hour of simulation with voyages, from one new seed
-	@source scripts/run.sh; trap report EXIT; \
-		SLOW=1 CONCORDAT_TIMINGS=8 $(MAKE) --keep-going test search || failed=1; \
-		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--voyage any --from $$CONCORDAT_SEED --within 1200" || failed=1; \
-		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--regions --from $$CONCORDAT_SEED --within 900" || failed=1; \
-		$(MAKE) simulate FAST=1 SEEDS=1000000 ARGS="--from $$CONCORDAT_SEED --within 2400" && exit $${failed:-0}
+nightly: ## The checks that are too slow for every change, the most overdue first; all take many hours; MINUTES=60, ARGS="demo fuzz", ARGS=--status
+	@scripts/nightly.py $(if $(MINUTES),--minutes $(MINUTES)) $(ARGS)
 
 .PHONY: packages
 packages: programs ## Make the packages for TypeScript, Python, Kotlin and Swift, and run all their tests, with those for phones
@@ -116,7 +109,7 @@ phone-targets: ## Check that the Rust compiles for Android and iOS, without the 
 	scripts/check-phone-targets.sh
 
 .PHONY: kubernetes
-kubernetes: $(if $(wildcard ../shared/k8s),programs) ## The whole life of a release on a Kubernetes of its own: that of ../shared/k8s, or else kind; ARGS=quick
+kubernetes: $(if $(KUBERNETES_SCRIPTS),programs) ## The whole life of a release on a Kubernetes of its own: kind, or that of KUBERNETES_SCRIPTS; ARGS=quick
 	helm/e2e/here $(TARGET_DIR)/debug $(or $(ARGS),all)
 
 .PHONY: install-check
@@ -133,23 +126,20 @@ compatibility: ## Compare the public APIs with those of the last release; ARGS="
 	scripts/compatibility/run $(ARGS)
 
 .PHONY: upgrade-check
-upgrade-check: programs ## A rolling upgrade from each commit in .config/last-release, under load and with its clients. From then on `make test` has the first, too
+upgrade-check: ready ## A rolling upgrade from each commit in .config/last-release, under load and with its clients. From then on `make test` has the first, too
 	for old in $${CONCORDAT_OLD_BIN_DIR:-$$(scripts/last-release.sh upgrades)}; do \
 		[[ -n $${CONCORDAT_OLD_BIN_DIR:-} ]] || old=$$(RELEASE_COMMIT=$$old scripts/old-programs.sh); \
-		CONCORDAT_OLD_BIN_DIR=$$old CARGO="$(CARGO)" scripts/test.sh --test processes -- a_rolling_upgrade a_released_client; \
+		CONCORDAT_OLD_BIN_DIR=$$old CARGO="$(CARGO)" scripts/test.sh --test processes a_rolling_upgrade a_released_client; \
 	done
 
 .PHONY: simulate
-simulate: ready ## Clusters on simulated machines, in which things go wrong as a seed says; SEEDS=200, FAST=1 for a night, or one alone: SEED=7
-	$(CARGO) build $(if $(FAST),--locked --workspace --bin simulate $(OPTIMIZED),$(PROGRAMS))
+simulate: ready ## Clusters on simulated machines, in which things go wrong as a seed says; SEEDS=200, or one alone: SEED=7
+	$(BUILD) --bin simulate
 	$(TARGET_DIR)/debug/simulate $(if $(SEED),--seed $(SEED) $(if $(WITHOUT),--without $(WITHOUT)),--seeds $(or $(SEEDS),200)) $(ARGS)
-
-# With the code of the servers optimized a seed takes half the time.
-OPTIMIZED := $(foreach crate,ordering-service concordat-gateway testbed,--config profile.dev.package.$(crate).opt-level=1 --config profile.dev.package.$(crate).debug=false)
 
 .PHONY: bugs
 bugs: ready ## Plant bugs in a copy of the code, and say after how many seeds the simulation finds each; ARGS="vote-forgotten wrong-winner"
-	CARGO="$(CARGO)" CARGO_ARGS="$(OPTIMIZED)" testing/simulation/bugs/run $(ARGS)
+	CARGO="$(CARGO)" testing/simulation/bugs/run $(ARGS)
 
 .PHONY: timeline-bugs
 timeline-bugs: ready ## The same for the model test of the timeline; ARGS="removed-member-counts"
@@ -164,12 +154,12 @@ deb: ready ## Make the Debian package with all programs and the units for system
 .PHONY: search
 search: ready ## Search the fork rules (2 million worlds, 100000 random walks of each kind) and the membership rules (4 moves); about an hour; WORLDS=, WALKS=, SEED=, DEPTH=
 	CONCORDAT_WORLDS=$(or $(WORLDS),2000000) CONCORDAT_WALKS=$(or $(WALKS),100000) $(if $(SEED),CONCORDAT_SEED=$(SEED)) \
-		$(CARGO) test --locked -p group-log --test forks search -- --nocapture
-	CONCORDAT_MEMBERSHIP_DEPTH=$(or $(DEPTH),4) $(CARGO) test --locked -p group-log --test membership search -- --nocapture
+		$(CARGO) test --locked --workspace --test forks search -- --nocapture
+	CONCORDAT_MEMBERSHIP_DEPTH=$(or $(DEPTH),4) $(CARGO) test --locked --workspace --test membership search -- --nocapture
 
 .PHONY: chart
 chart: ready ## Check the Helm chart, its alerts and dashboards, and the Dockerfile; installs the tools for it
-	$(CARGO) build $(PROGRAMS)
+	$(BUILD) $(SERVERS)
 	@scripts/chart-tools.sh >/dev/null
 	helm/test.sh --all
 

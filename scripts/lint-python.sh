@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-sources=(scripts/check-*.py scripts/snippets.py scripts/test_checks.py scripts/compatibility/*.py sdk/apps/{kotlin,swift,android,ios}/*.py)
+sources=(scripts/check-*.py scripts/{junit,nightly,snippets,test_checks}.py scripts/compatibility/*.py sdk/apps/{kotlin,swift,android,ios}/*.py)
 # These import the generated module, which exists only in a built package.
 users=(sdk/apps/python/document.py sdk/apps/python/package.py sdk/examples/bot.py)
 tests=(sdk/test/test_idioms.py sdk/test/phone.py sdk/test/test_{phone,manual,swift,android,layouts}.py sdk/test/phone_app.py sdk/test/manual)

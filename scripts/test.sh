@@ -1,23 +1,50 @@
 #!/usr/bin/env bash
-# `make test`: the Rust tests, doc tests included. Arguments go to `cargo test`; without any, the chart is checked as well, and the tests in
-# .config/nightly-tests.txt are left out unless SLOW is set.
+# `make test`. Without arguments: the Rust tests, the doc tests and the checks of the chart. The slow tests that .config/nextest.toml lists
+# are left out unless SLOW is set. Arguments go to `cargo nextest run`, and select among all tests; `--doc` selects the doc tests.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source scripts/run.sh
 trap report EXIT
+read -ra cargo <<<"${CARGO:-cargo}"
+words=" $* "
+
+# With concordat-features, dependencies have the same features as in the whole workspace, and are not compiled again.
+if [[ $words =~ \ (-p|--package)[\ =] ]]; then packages=(-p concordat-features); else packages=(--workspace); fi
+read -ra settings <<<"${QUICK:+$UNOPTIMIZED}"
+packages+=("${settings[@]}")
+
+doc_tests() { "${cargo[@]}" test --locked --no-fail-fast "${packages[@]}" "$@"; }
+if [[ $words == *" --doc "* ]]; then
+  doc_tests "$@"
+  exit
+fi
+
+# Cargo does not know that the tests in `processes` and `real` start the programs of other packages.
+if [[ ! $words =~ \ (-p|--package|--lib|--test)[\ =] || ($words != *" --lib "* && $words =~ testbed|integration|processes|real) ]]; then
+  "${cargo[@]}" build --locked --workspace "${settings[@]}" --bin ordering-service --bin mls-gateway --bin mls-client --bin concordat-certs
+fi
 
 # Where that fails, the tests that need a proxy say so.
 if proxies=$(scripts/proxies.sh); then PATH=$PATH:$proxies; fi
-
+nextest=$(scripts/nextest.sh)
 TEST_VECTORS=$(scripts/vectors.sh)
 export TEST_VECTORS
+old=$(scripts/old-programs.sh --print)
+[[ ! -d $old ]] || export CONCORDAT_OLD_BIN_DIR=${CONCORDAT_OLD_BIN_DIR:-$old}
+# More than there are cores, because most tests wait for servers of their own.
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((3 * $(getconf _NPROCESSORS_ONLN) + 2))}
 
-(($# > 0)) || [[ -n ${SLOW:-} ]] || export WITHOUT_NIGHTLY_TESTS=1
+profile=default options=()
+[[ $words =~ \ (--lib|--test|--bin|--bins|--tests)[\ =] ]] || options+=(--tests)
+if (($# > 0)) || [[ -n ${SLOW:-} ]]; then profile=slow options+=(--ignore-default-filter); fi
+results=target/nextest/$profile/junit.xml
+rm -f "$results"
 
-# With other packages than the whole workspace, dependencies get other features and are compiled again.
-packages=(--workspace)
-[[ " $* " != *" -p "* ]] || packages=()
 failed=0
-${CARGO:-cargo} test --locked --no-fail-fast --config "target.'cfg(all())'.runner = ['$PWD/scripts/test-runner.sh']" "${packages[@]}" "$@" || failed=1
-(($# > 0)) || scripts/attempt.sh chart 10 helm/test.sh || failed=1
+"$nextest" nextest run --locked --profile "$profile" "${packages[@]}" "${options[@]}" "$@" || failed=1
+[[ ! -f $results ]] || scripts/junit.py "$results" || failed=1
+if (($# == 0)); then
+  doc_tests --doc || failed=1
+  scripts/attempt.sh chart 20 helm/test.sh || failed=1
+fi
 exit "$failed"

@@ -1,7 +1,6 @@
 """Shows that the scripts behind the checks fail when they should. Each test runs copies of them in an empty folder."""
 
 import os
-import re
 import shutil
 import subprocess
 import tempfile
@@ -10,14 +9,16 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 COPIED = [
-    ".config/depends-on-load.txt",
     ".config/last-release",
     "CHANGELOG.md",
     "helm/e2e/here",
     "scripts/attempt.sh",
     "scripts/check-layers.py",
     "scripts/check-outages.py",
+    "scripts/junit.py",
     "scripts/last-release.sh",
+    "scripts/mirror.sh",
+    "scripts/nightly.py",
     "scripts/vectors.sh",
 ]
 
@@ -37,34 +38,64 @@ class Checks(unittest.TestCase):
         env = {"PATH": f"{self.bin}:{os.environ['PATH']}", "HOME": str(self.root), "TEST_REPORT": str(self.root / "report"), **env}
         return subprocess.run(command, cwd=self.root, env=env, capture_output=True, text=True, check=False)
 
-    def passes_after_failing_once(self, name: str, message: str, **env: str) -> bool:
-        check = 'test -e tried && rm tried || { touch tried; printf "thread panicked at here:\\n%s\\n" "$0"; exit 1; }'
-        (self.root / "tried").unlink(missing_ok=True)
-        return self.run_script("scripts/attempt.sh", name, "1", "sh", "-c", check, message, **env).returncode == 0
+    def test_a_failed_check_is_not_tried_again_and_is_listed(self) -> None:
+        check = "test -e tried || { touch tried; echo FAILED: too slow; exit 1; }"
+        result = self.run_script("scripts/attempt.sh", "demo", "1", "sh", "-c", check, TEST_FAILURES="failures")
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("demo failed:\n  FAILED: too slow", (self.root / "failures").read_text())
 
-    def test_the_property_under_test_gets_no_second_try(self) -> None:
-        for name, message in [
-            ("rolling_restart::a_rolling_restart_under_load_fails_no_commit", "a call failed while nodes were restarted"),
-            ("rolling_restart::a_rolling_restart_under_load_fails_no_commit", 'Timeout { what: "50 more commits" }'),
-            ("rotation::certificates_and_the_authority_are_replaced", "a call failed while certificates were replaced"),
-            ("branches::registration::whoever_is_told_that_a_group_exists_can_go_on_with_it_at_once", "it took 9.8s"),
-            ("flood::a_flood_on_one_group_is_refused_and_does_not_slow_another", "there was a turn without a flood"),
-            ("ci/packages", 'Error: bob timed out waiting for "message"'),
-        ]:
-            with self.subTest(message):
-                self.assertFalse(self.passes_after_failing_once(name, message))
+    def test_skipped_and_failed_rust_tests_are_listed(self) -> None:
+        (self.root / "junit.xml").write_text(
+            """<testsuites><testsuite>
+              <testcase classname="a" name="skips" time="0.1"><system-out>ok</system-out><system-err>disk: SKIPPED</system-err></testcase>
+              <testcase classname="a" name="fails" time="7.2"><failure/><system-err>it broke</system-err></testcase>
+            </testsuite></testsuites>"""
+        )
+        self.run_script("scripts/junit.py", "junit.xml", TEST_FAILURES="failures", TEST_TIMES="times")
+        found = [(self.root / name).read_text() for name in ("report", "failures", "times")]
+        self.assertEqual(found, ["disk: SKIPPED\n", "\na fails failed:\n  it broke\n", "0 a skips\n7 a fails\n"])
 
-    def test_a_flaky_check_is_listed_and_fails_the_nightly_run(self) -> None:
-        self.assertTrue(self.passes_after_failing_once("ci/demo", "too slow"))
-        self.assertIn("FLAKY: ci/demo", (self.root / "report").read_text())
-        self.assertFalse(self.passes_after_failing_once("ci/demo", "too slow", FAIL_ON_FLAKY="1"))
+    def commit_all(self) -> str:
+        script = "git init -q && git add -A && git -c user.name=t -c user.email=t@localhost commit -qm t && git rev-parse --short=8 HEAD"
+        return self.run_script("sh", "-c", script).stdout.strip()
 
-    def test_the_nightly_run_has_each_step_that_the_gate_may_retry(self) -> None:
-        steps = re.findall(r"^ci/(\S+)", (ROOT / ".config/depends-on-load.txt").read_text(), re.MULTILINE)
-        [recipe] = re.findall(r"^nightly:.*\n((?:\t.*\n)+)", (ROOT / "Makefile").read_text(), re.MULTILINE)
-        self.assertTrue(steps)
-        for step in steps:
-            self.assertIn(step, recipe.split())
+    def test_the_nightly_run_keeps_its_budget_and_continues_with_what_is_most_overdue(self) -> None:
+        (self.bin / "make").write_text('#!/bin/sh\necho "$1" >>../made\n[ "$1" != demo ]\n')
+        (self.bin / "make").chmod(0o755)
+        commit = self.commit_all()
+
+        def made(*words: str) -> tuple[int, list[str]]:
+            (self.root.parent / "made").write_text("")
+            result = self.run_script("scripts/nightly.py", *words, XDG_CACHE_HOME=str(self.root.parent))
+            return result.returncode, (self.root.parent / "made").read_text().split()
+
+        self.assertEqual(made("--minutes", "4"), (1, ["demo", "demo-mesh"]))
+        self.assertEqual(made("demo", "demo-mesh", "fuzz"), (1, ["fuzz", "demo-mesh", "demo"]))
+        self.assertEqual(made("demo-mesh", "fuzz"), (0, ["fuzz", "demo-mesh"]))
+        status = self.run_script("scripts/nightly.py", "--status", XDG_CACHE_HOME=str(self.root.parent)).stdout
+        for row in (rf"fuzz +0 +{commit} ", rf"demo +~3 +never +FAILED at {commit} with CONCORDAT_SEED=\d+", r"search +~60 +never"):
+            self.assertRegex(status, row)
+
+    def test_the_copy_of_a_checkout_has_its_changes_and_nothing_else(self) -> None:
+        for name in ("same", "changed", "deleted"):
+            (self.root / name).write_text("old")
+        self.commit_all()
+
+        def mirror() -> Path:
+            return Path(self.run_script("scripts/mirror.sh", XDG_CACHE_HOME=str(self.root.parent)).stdout.strip())
+
+        copy = mirror()
+        for name in ("same", "changed"):
+            os.utime(copy / name, (1, 1))
+        self.run_script("git", "-C", str(copy), "update-index", "--refresh")
+        (copy / "left-over").write_text("")
+        (self.root / "deleted").unlink()
+        for name in ("changed", "added"):
+            (self.root / name).write_text("new")
+            os.utime(self.root / name, (1, 1))
+        self.assertEqual(mirror(), copy)
+        found = {path.name: (path.read_text(), path.stat().st_mtime > 1) for path in copy.iterdir() if path.is_file() and not path.suffix}
+        self.assertEqual(found, {"same": ("old", False), "changed": ("new", True), "added": ("new", True)})
 
     def test_a_skip_is_listed(self) -> None:
         self.run_script("scripts/attempt.sh", "vectors", "1", "echo", "vectors: SKIPPED")

@@ -2,10 +2,9 @@
 # Provides the MLS working group's test vectors and the examples of the MIMI content draft, and prints their folder. The files belong to
 # their authors, and stay out of this repository.
 #
-# The folder is the one that TEST_VECTORS names, or else ../shared/vectors if that exists, or else a download in the cache. It has the
+# The folder is the one that TEST_VECTORS names, or else a download in the cache. It has the
 # subfolders data and mimi-content. If the download fails, nothing is printed, and the tests report that they were skipped.
 set -euo pipefail
-root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
 mls=mlswg/mls-implementations/cfd450286d1bfd9cd2519b95c80f9771f94a5b1a/test-vectors
 mimi=ietf-wg-mimi/draft-ietf-mimi-content/961ea5a537ed385c0f185d051e40bdc4227f1fa0/examples
@@ -34,7 +33,6 @@ download() {
 }
 
 folder=${TEST_VECTORS:-}
-[[ -n $folder || ! -d $root/../shared/vectors ]] || folder=$root/../shared/vectors
 if [[ -n $folder ]]; then
   has_pinned_files "$folder" || { echo "$folder does not have the files that scripts/vectors.sh pins. Correct it, or name another folder in TEST_VECTORS" >&2; exit 1; }
   realpath "$folder"

@@ -51,7 +51,7 @@ jobs:
             make test ARGS="--test processes -- full_file_system:: failing_disk::" | tee "$RUNNER_TEMP/disks"
           grep -q '^Repeat this run.* Nothing was skipped' "$RUNNER_TEMP/disks"
 
-  # `.ci/run` leaves out Swift, Android, the tests in Chromium and the slowest others.
+  # `.ci/run` leaves out Swift, Android and the scenarios in four languages.
   packages:
     runs-on: ubuntu-24.04
     timeout-minutes: 120

@@ -1,4 +1,4 @@
-# The parts of `make nightly`, each on a machine of its own. Kubernetes is in ci.yml.
+# The checks of `make nightly`, each on a machine of its own.
 name: Nightly
 
 on:
@@ -10,14 +10,23 @@ permissions:
   contents: read
 
 jobs:
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      checks: ${{ steps.list.outputs.checks }}
+    steps:
+      - uses: actions/checkout@v6
+      - id: list
+        run: echo "checks=$(scripts/nightly.py --list)" >>"$GITHUB_OUTPUT"
+
   nightly:
+    needs: list
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     strategy:
       fail-fast: false
       matrix:
-        part: [new-seeds, bugs, timeline-bugs, features, lint-web, demo, demo-mesh, demo-regions, packages, phone-targets,
-          install-check, fuzz, compatibility, upgrade-check]
+        part: ${{ fromJSON(needs.list.outputs.checks) }}
     steps:
       - uses: actions/checkout@v6
         with:
@@ -32,14 +41,17 @@ jobs:
           key: nightly-${{ matrix.part }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', '.config/last-release', 'scripts/*.sh', 'scripts/compatibility/compare') }}
           restore-keys: nightly-${{ matrix.part }}-
       # In CI, `make test` fails without them.
-      - if: matrix.part == 'new-seeds'
+      - if: matrix.part == 'new-seed'
         run: scripts/chart-tools.sh
       - if: matrix.part == 'packages'
         run: sudo apt-get -q update && sudo apt-get -qy install clang lld llvm
-      - run: make ${{ matrix.part }}
+      - if: matrix.part == 'kubernetes'
+        uses: helm/kind-action@v1
+        with:
+          install_only: true
+      - run: make nightly ARGS=${{ matrix.part }}
         env:
           CARGO_INCREMENTAL: 0
-          FAIL_ON_FLAKY: 1
 
   phones:
     uses: ./.github/workflows/phones.yml

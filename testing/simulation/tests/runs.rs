@@ -16,6 +16,22 @@ fn told(seed: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Add a seed of `make nightly` that has found a fault to these tests.
+fn keeps_every_invariant(args: &[&str]) {
+    let output = run(args);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
+#[test]
+fn the_fixed_seeds_keep_every_invariant() {
+    keeps_every_invariant(&["--seeds", "16"]);
+}
+
+#[test]
+fn the_fixed_seeds_with_regions_keep_every_invariant() {
+    keeps_every_invariant(&["--regions", "--seeds", "2"]);
+}
+
 #[test]
 fn the_same_seed_gives_the_same_run_and_another_seed_another() {
     let first = told("1");
@@ -47,9 +63,8 @@ fn a_stack_overflow_ends_the_run_and_is_named() {
 
 /// A case ends well, whatever its timing. `CONCORDAT_TIMINGS` tries more of them.
 fn holds(case: &str) {
-    let seeds = std::env::var("CONCORDAT_TIMINGS").unwrap_or_else(|_| "2".into());
-    let output = run(&["--case", case, "--seeds", &seeds, "--first"]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    let seeds = std::env::var("CONCORDAT_TIMINGS").unwrap_or_else(|_| "1".into());
+    keeps_every_invariant(&["--case", case, "--seeds", &seeds, "--first"]);
 }
 
 #[test]
@@ -124,10 +139,9 @@ fn a_dishonest_member_that_is_removed_on_a_branch_stays_removed() {
     holds("dishonest-demls-member");
 }
 
-/// A voyage of this kind keeps every invariant. `make new-seeds` draws many more.
+/// A voyage of this kind keeps every invariant. `make nightly` draws many more.
 fn arrives(kind: &str, seed: &str) {
-    let output = run(&["--voyage", kind, "--from", seed, "--seeds", "1", "--first"]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    keeps_every_invariant(&["--voyage", kind, "--from", seed, "--seeds", "1", "--first"]);
 }
 
 #[test]

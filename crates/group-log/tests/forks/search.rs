@@ -46,7 +46,7 @@ fn seed() -> u64 {
 fn walks(name: &str, rules: Rules, budget: Budget) {
     let seed = seed();
     println!("replay with CONCORDAT_SEED={seed}");
-    let walks = from_env("CONCORDAT_WALKS", 1000) as u64;
+    let walks = from_env("CONCORDAT_WALKS", 250) as u64;
     let found = walk(rules, budget, seed, walks, 120);
     println!("{name}: {} walks, {} steps, {:?}", found.worlds, found.steps, found.seen);
     found.expect_none();

@@ -8,21 +8,17 @@ use prost::Message as _;
 
 use super::{tests::offline, *};
 use crate::{
-    MessageId, Randomness, Store,
+    MessageId, Store,
     model::archive::{Archive, ArchivedGroup, ArchivedMessage},
     store::{
         StoreError,
-        tests::{STEPS, count_steps, on_disk},
+        tests::{STEPS, count_steps, on_disk, seeded_rng},
     },
 };
 
 const KEY: [u8; 32] = [7; 32];
 /// The ids of a logged group, of a DiMLS group, and of a group that must not be affected.
 const IDS: [&[u8]; 3] = [&[1], &[2; 32], &[3]];
-
-fn rng() -> Randomness {
-    Randomness::from_seed(testbed::seed::seed("tasks"))
-}
 
 /// All its messages have the same position, so only their numbers keep them in order.
 fn archived(id: &[u8], word: &str, count: usize) -> ArchivedGroup {
@@ -146,7 +142,7 @@ fn assert_hidden(app: &App, id: &AnyGroupId) {
 
 #[tokio::test]
 async fn a_forgotten_group_is_hidden_at_once_and_erased_wherever_that_is_interrupted() {
-    let rng = rng();
+    let rng = seeded_rng();
     for (id, comes_back) in [(IDS[0], false), (IDS[1], false), (IDS[0], true)] {
         let folder = tempfile::tempdir().unwrap();
         let app = open(folder.path());
@@ -178,7 +174,7 @@ async fn a_forgotten_group_is_hidden_at_once_and_erased_wherever_that_is_interru
 async fn an_interrupted_import_adds_all_messages_or_none() {
     let archive = seal(2, vec![archived(IDS[0], "xylophone", 900), archived(IDS[1], "zither", 900)]);
     // The first steps store the archive, and as many apply it.
-    let rng = rng();
+    let rng = seeded_rng();
     for (count, is_stored) in [(1 + rng.below(3), false), (6 + rng.below(3), true)] {
         let folder = tempfile::tempdir().unwrap();
         let app = open(folder.path());
@@ -251,7 +247,7 @@ async fn expired_messages_stay_hidden_and_are_erased_wherever_that_is_interrupte
     let app = open(folder.path());
     let group = import(&app, ArchivedGroup { name: None, ..archived(IDS[0], "xylophone", 800) });
     expire_all(&app);
-    for _ in 0..=rng().below(3) {
+    for _ in 0..=seeded_rng().below(3) {
         assert!(app.client().timelines().begin_expiry().await.unwrap());
     }
     let crashed = crash(&app, folder.path());

@@ -3,6 +3,7 @@
 use std::{cell::Cell, fs, path::Path, time::Duration};
 
 use group_log::{ChainHash, EntryId, GroupId, GroupKind, Policy, StateId};
+use service_kit::rng::Randomness;
 
 use super::*;
 use crate::{
@@ -12,6 +13,13 @@ use crate::{
         timeline::{Header, Kind},
     },
 };
+
+/// From `CONCORDAT_SEED`, or else from a fixed seed.
+pub(crate) fn seeded_rng() -> Randomness {
+    let seed = std::env::var("CONCORDAT_SEED").map_or(1, |seed| seed.parse().unwrap());
+    println!("repeat with CONCORDAT_SEED={seed}");
+    Randomness::from_seed(seed)
+}
 
 fn group() -> GroupId {
     GroupId::new("a group").unwrap()

@@ -14,7 +14,7 @@ use crate::{
     store::{
         conversations, effects, groups,
         rows::{self, Rows},
-        tests::{STEPS, count_steps},
+        tests::{STEPS, count_steps, seeded_rng},
     },
 };
 
@@ -258,7 +258,7 @@ fn check(version: i32, count: i64, key: Option<&[u8; 32]>, rng: &Randomness) {
 }
 
 fn check_all(count: i64) {
-    let rng = Randomness::from_seed(testbed::seed::seed("migration"));
+    let rng = seeded_rng();
     RELEASED.into_iter().for_each(|version| check(version, count, None, &rng));
     for version in [11, 16] {
         check(version, count, Some(KEY), &rng);
@@ -277,7 +277,7 @@ fn a_year_of_every_released_version_is_migrated_whole() {
 
 #[test]
 fn no_step_of_a_migration_grows_with_the_history() {
-    let rng = Randomness::from_seed(testbed::seed::seed("migration"));
+    let rng = seeded_rng();
     // The cost of the most expensive step, and of all together.
     let costs = |version, count| {
         let folder = tempfile::tempdir().unwrap();

@@ -36,9 +36,7 @@ fn now_ms() -> u64 {
 
 #[test]
 fn every_device_shows_the_timeline_of_the_reference() {
-    // A history takes many seconds, so the gate repeats two, and the nightly run draws new ones.
-    let first = if std::env::var_os("WITHOUT_NIGHTLY_TESTS").is_some() { 1 } else { seed() };
-    compare_histories(first, 2);
+    compare_histories(seed(), 2);
 }
 
 #[test]

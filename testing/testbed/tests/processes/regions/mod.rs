@@ -4,7 +4,7 @@ mod attachments;
 mod operator;
 mod outage;
 mod people;
-#[path = "../../../../../mls-gateway/tests/gateway/support/push.rs"]
+#[path = "../../../../integration/tests/gateway/support/push.rs"]
 mod push;
 mod recovery;
 mod site;

@@ -20,7 +20,7 @@ struct Person<'a> {
 
 impl Person<'_> {
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mls-client"));
+        let mut command = Command::new(crate::client_program());
         command.env("CONCORDAT_GATEWAY", &self.gateway);
         command.env("CONCORDAT_STATE", self.dir.join(format!("{}.state", self.name)));
         command.args(args).stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);

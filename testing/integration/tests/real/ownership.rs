@@ -204,7 +204,7 @@ async fn the_history_can_be_read_and_searched_on_a_full_disk() {
         command.args([
             "-c",
             &format!(r#"trap '' XFSZ; ulimit -f 0; exec "$0" {words}"#),
-            env!("CARGO_BIN_EXE_mls-client"),
+            &crate::client_program(),
         ]);
         command.env("CONCORDAT_GATEWAY", &ann.url).env("CONCORDAT_STATE", &ann.state).kill_on_drop(true);
         let output = timeout(DEADLINE, command.output()).await.unwrap().unwrap();

@@ -1,6 +1,6 @@
 //! A short seeded run of the fuzz targets (`testing/fuzz`) on spoilt valid input, under a cap on memory.
 
-#[path = "../../../testing/fuzz/src/lib.rs"]
+#[path = "../../../fuzz/src/lib.rs"]
 mod targets;
 
 use std::{fs, path::PathBuf};

@@ -26,9 +26,7 @@ impl Person {
     /// A write beyond the limit on the size of files fails as on a full disk, and does not end the process.
     pub(crate) fn spawn(&self, words: &[&str]) -> Child {
         let mut command = Command::new("sh");
-        command
-            .args(["-c", r#"trap '' XFSZ; exec "$@""#, "sh", env!("CARGO_BIN_EXE_mls-client")])
-            .args(words);
+        command.args(["-c", r#"trap '' XFSZ; exec "$@""#, "sh", &crate::client_program()]).args(words);
         command
             .env("CONCORDAT_GATEWAY", &self.url)
             .env("CONCORDAT_STATE", &self.state)

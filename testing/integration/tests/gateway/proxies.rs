@@ -27,7 +27,7 @@ use tonic::{body::Body, codegen::Service, transport::Endpoint};
 
 use crate::support::{create_request, fake::FakeCluster, gateway_with, member::Member, soon, until};
 
-const PAGE: &str = include_str!("../../../docs/operate/proxies.md");
+const PAGE: &str = include_str!("../../../../docs/operate/proxies.md");
 /// A response of no bytes, as gRPC frames it.
 const HEARTBEAT: &[u8] = &[0; 5];
 

@@ -23,7 +23,7 @@ fn named(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn dashboards_and_alerts_name_only_metrics_that_exist() {
-    let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("../helm/concordat");
+    let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../helm/concordat");
     let exported = exported();
     let mut files = 0;
     for folder in ["dashboards", "alerts"] {

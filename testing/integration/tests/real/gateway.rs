@@ -422,7 +422,7 @@ impl<'a> Person<'a> {
     }
 
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mls-client"));
+        let mut command = Command::new(crate::client_program());
         command.env("CONCORDAT_GATEWAY", &self.url).env("CONCORDAT_STATE", &self.state).args(words);
         command
     }

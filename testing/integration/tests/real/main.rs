@@ -68,3 +68,7 @@ fn client(name: &str, gateway: &Gateway) -> Client {
     let transport = GrpcTransport::new(&format!("http://{}", gateway.address()), &id(name)).unwrap();
     Client::new(store, Arc::new(transport), Options::default(), Randomness::from_os()).unwrap()
 }
+
+fn client_program() -> String {
+    testbed::find_binary("mls-client").unwrap().to_str().unwrap().into()
+}
