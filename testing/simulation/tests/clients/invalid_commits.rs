@@ -11,7 +11,7 @@ use futures::future::join_all;
 use group_log::{Commit, Content, StateId, Submission, group_info, roles};
 use mls_client::{
     CallError, Client, DEFAULT_CIPHERSUITE as SUITE, EventKind, GroupId, GroupKind, GroupView, GrpcTransport,
-    NewGroup, Options, Rights, Status, Store, Transport,
+    LeftReason, NewGroup, Options, Rights, Status, Store, Transport,
 };
 use openmls::{
     credentials::NewSignerBundle,
@@ -522,6 +522,8 @@ fn members_recover_if_the_gateway_has_lost_the_tree_and_the_members_have_changed
         assert!(mal.calls().get_public_state(group.to_bytes()).await.unwrap().accepts_any_state);
 
         assert_eq!(ann.sync(&group).await.unwrap().members, [b"ann", b"bob", b"mal"]);
+        eve.transport.faults().has_accounts = true;
+        assert_eq!(eve.sync(&group).await.unwrap().status, Status::Left(LeftReason::RemovedUnseen));
         assert!(eve.rejoin(&group).await.is_err());
         assert_recovery(&[ann, bob], &group).await;
     });

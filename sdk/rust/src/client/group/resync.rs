@@ -164,6 +164,14 @@ impl GroupDriver<'_> {
                 self.find_removed()?;
                 Err(error)
             }
+            // The commit that this client cannot process may have removed it.
+            Err(Error::Call(refusal))
+                if refusal.reason == Some(Reason::PermissionDenied)
+                    && matches!(before.status, Status::Stuck { .. })
+                    && Box::pin(self.confirms_removal(&before)).await =>
+            {
+                self.find_removed()
+            }
             // The original cause helps the user more than the failure to rejoin.
             Err(error @ (Error::Mls { .. } | Error::Demls(_) | Error::Protocol(_))) => {
                 tracing::warn!(%error, "this client cannot come back into a group by itself");

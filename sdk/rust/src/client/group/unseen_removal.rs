@@ -1,4 +1,4 @@
-//! Detects a removal that this client cannot read, because retention has deleted it or a restore has replaced the log.
+//! Detects a removal that this client cannot read, because its commit is invalid, retention has deleted it or a restore has replaced the log.
 //!
 //! Invariant: a refusal alone never ends a stay. It may come from a gateway that lacks the member's addition, or answer a wrong token.
 
@@ -18,7 +18,7 @@ use crate::{
 impl GroupDriver<'_> {
     /// Whether the service confirms that a member whom the gateway refuses was removed.
     pub(super) async fn confirms_removal(&self, record: &GroupRecord) -> bool {
-        if record.status != Status::Active || is_on_branch(record) {
+        if !matches!(record.status, Status::Active | Status::Stuck { .. }) || is_on_branch(record) {
             return false;
         }
         let Ok((Some(own), _)) = self.account().own_group(self.group).await else { return false };
