@@ -16,7 +16,7 @@ commit=$(git rev-parse HEAD)
 [[ $tree == "$(git rev-parse 'HEAD^{tree}')" ]] ||
   commit=$(git -c user.name=mirror -c user.email=mirror@localhost commit-tree -p HEAD -m "Uncommitted changes" "$tree")
 
-git init --quiet --initial-branch main "$mirror"
+[[ -d $mirror/.git ]] || git init --quiet --initial-branch main "$mirror"
 git -C "$mirror" fetch --quiet --force --tags --update-shallow "$PWD" "$commit"
 git -C "$mirror" checkout --quiet --force --detach "$commit"
 # The scripts that fill these two folders notice when their inputs change.

@@ -85,7 +85,8 @@ test("a commit that nobody can process is void: the others go on before it, and 
   await Promise.all([eves.update(), doras.update()])
   await agree(group, carls, doras, eves)
   assert.deepEqual(group.members, ["ann", "bob", "carl", "dora", "eve"])
-  assert.deepEqual(cameBack, ["carl"])
+  // If the author's resync overtakes the reports, it is voided with the commit, and the author resyncs again.
+  assert.deepEqual([...new Set(cameBack)], ["carl"])
 })
 
 test("a group ends for another one, and everybody comes into that", async () => {
