@@ -36,6 +36,13 @@ impl Gauge {
         ALLOCATOR.peak_usage().saturating_sub(self.0)
     }
 
+    /// What dropping `value` frees, in bytes.
+    fn freed_by<T>(value: T) -> usize {
+        let before = ALLOCATOR.current_usage();
+        drop(value);
+        before.saturating_sub(ALLOCATOR.current_usage())
+    }
+
     /// What is allocated now, in bytes.
     fn held(&self) -> usize {
         ALLOCATOR.current_usage().saturating_sub(self.0)

@@ -45,11 +45,15 @@ fn a_state_takes_at_most_its_estimate_and_three_times_its_group_info() {
     let check = |name: &str, ann: &mut Member, bytes: &Bytes| {
         let update = ann.commit(&[], &[]).message;
         ann.merge();
-        let gauge = Gauge::start();
-        let state = Box::new(PublicState::build(&mls::group_info(bytes).unwrap()).unwrap().unwrap());
-        // This builds the index of keys.
-        state.check(MessageKind::Commit, &update).map(drop).unwrap();
-        let (held, estimate) = (gauge.held(), state.estimated_bytes());
+        let mut measured = [(); 5].map(|()| {
+            let state = Box::new(PublicState::build(&mls::group_info(bytes).unwrap()).unwrap().unwrap());
+            // This builds the index of keys.
+            state.check(MessageKind::Commit, &update).map(drop).unwrap();
+            (state.estimated_bytes(), Gauge::freed_by(state))
+        });
+        // The allocator also counts OpenMLS's worker threads, which allocate once when they start. The median ignores that.
+        measured.sort_unstable();
+        let (estimate, held) = measured[2];
         println!("{name}: {} bytes take {held}, estimated as {estimate}", bytes.len());
         assert!(held <= estimate && estimate <= 2 * held + 4 * KIB, "{name}");
         assert!(held <= 3 * bytes.len() + 4 * KIB, "{name}");
