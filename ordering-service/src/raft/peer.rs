@@ -4,6 +4,7 @@
 use std::{
     collections::HashMap,
     fmt,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -141,6 +142,23 @@ impl Peer {
                 address: self.info.peer_address.clone(),
                 limit,
             }),
+        }
+    }
+
+    /// Like [`ask`](Self::ask) for a paced request, but `limit` starts again whenever `progress` has changed.
+    pub(crate) async fn ask_while<T>(
+        &self,
+        progress: &Progress,
+        limit: Duration,
+        request: impl Future<Output = Result<tonic::Response<T>, Status>>,
+    ) -> Result<T, PeerError> {
+        let mut request = pin!(request);
+        loop {
+            let carried = progress.bytes();
+            match self.ask(limit, &mut request).await {
+                Err(PeerError::TimedOut { .. }) if progress.bytes() != carried => {}
+                answer => return answer,
+            }
         }
     }
 

@@ -41,6 +41,8 @@ pub enum Case {
     SlowSnapshot,
     /// A move, a large entry and a backup cross a link of 1 to 10 Mbit/s.
     SlowLinks,
+    /// A link of 1 Mbit/s divides three or five voters, with any timing, and each shard gets a large message.
+    SlowVoters,
     /// A node next to the leader is down, and its machine refuses connections.
     NeighbourDown,
     /// A leader is cut off and deposed. While it is asked for a linearizable read, old answers of its followers arrive.
@@ -88,7 +90,7 @@ impl Case {
                 world.replace_node(leader, leader + 10).await?;
             }
             Self::SlowSnapshot => slow_snapshot(world, leader, others[0]).await?,
-            Self::SlowLinks => anyhow::bail!("this case has a cluster of its own"),
+            Self::SlowLinks | Self::SlowVoters => anyhow::bail!("this case has a cluster of its own"),
             Self::NeighbourDown => {
                 let neighbour = Party::try_from(others[0])?;
                 wire.set_way(party, neighbour, Some(LOCAL));

@@ -18,6 +18,7 @@ pub mod policies;
 pub mod regions;
 pub mod rules;
 pub mod slow_links;
+pub mod slow_voters;
 pub mod story;
 pub mod unordered;
 pub mod voyage;

@@ -23,7 +23,7 @@ use crate::{
     policies::Policies,
     regions,
     rules::{Rules, is_stable, watch},
-    slow_links,
+    slow_links, slow_voters,
     unordered::Unordered,
     voyage::{self, Kind},
     wire::{LOCAL, Way, Wire},
@@ -126,6 +126,9 @@ pub fn run(story: Story) -> anyhow::Result<String> {
                 Some(kind) => Box::pin(voyage::run(story.seed, kind, &story.without)).await?.to_string(),
                 None if story.has_regions => Box::pin(regions::run(story.seed)).await?.to_string(),
                 None if story.case == Some(Case::SlowLinks) => Box::pin(slow_links::run(story.seed)).await?,
+                None if story.case == Some(Case::SlowVoters) => {
+                    Box::pin(slow_voters::run(story.seed)).await?
+                }
                 None => tell(story).await?.to_string(),
             })
         })

@@ -99,6 +99,11 @@ fn bulk_data_crosses_a_slow_link_once_and_costs_no_quorum() {
 }
 
 #[test]
+fn voters_that_a_slow_link_divides_accept_large_messages_once_and_keep_their_leaders() {
+    holds("slow-voters");
+}
+
+#[test]
 fn delayed_answers_confirm_no_read_at_a_deposed_leader() {
     holds("delayed-answers");
 }

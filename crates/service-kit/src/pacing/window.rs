@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Like TCP's initial window.
 const INITIAL_BYTES: usize = 16 << 10;
+/// With a short round trip a smaller start costs little time, and leases are short. At 1 Mbit/s, four initial windows outlast one.
+const INITIAL_BYTES_PER_MS: usize = 512;
 /// One piece. Five voters behind one link can be twenty senders.
 const MIN_BYTES: usize = 1 << 10;
 const MAX_BYTES: usize = 16 << 20;
@@ -67,7 +69,7 @@ impl Window {
         let half_life = (self.base() * UNUSED_ROUND_TRIPS).max(Duration::from_secs(1));
         let halvings = now.saturating_sub(self.used_at).as_millis() / half_life.as_millis();
         if halvings > 0 {
-            self.bytes = (self.bytes >> halvings.min(16)).max(self.bytes.min(INITIAL_BYTES));
+            self.bytes = (self.bytes >> halvings.min(16)).max(self.bytes.min(self.initial()));
             self.used_at = now;
         }
         Some(wanted.min(self.piece())).filter(|piece| in_flight + piece <= self.bytes)
@@ -107,7 +109,15 @@ impl Window {
 
     /// A connection broke with bytes in flight, perhaps because the link has become much slower.
     pub(super) fn restart(&mut self) {
-        self.bytes = self.bytes.min(INITIAL_BYTES);
+        self.bytes = self.bytes.min(self.initial());
+    }
+
+    /// The window with which a transfer starts after a pause.
+    fn initial(&self) -> usize {
+        if self.shortest[0].is_none() {
+            return INITIAL_BYTES;
+        }
+        (self.base().as_millis() as usize * INITIAL_BYTES_PER_MS).clamp(2 * MIN_BYTES, INITIAL_BYTES)
     }
 
     fn measure(&mut self, round_trip: Duration, now: Duration) {

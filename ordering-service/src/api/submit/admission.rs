@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     sync::{Arc, OnceLock, Weak},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -19,9 +18,12 @@ use concordat_proto::{
 use futures::StreamExt;
 use group_log::GroupKind;
 use prost::Message;
-use service_kit::traces::{self, Stage};
+use service_kit::{
+    pacing::Progress,
+    traces::{self, Stage},
+};
 use tokio::{
-    sync::mpsc,
+    sync::{Semaphore, mpsc},
     time::{Instant, timeout},
 };
 
@@ -53,6 +55,8 @@ pub(crate) struct Admission {
     load: Arc<NodeLoad>,
     commits: Arc<CommitQueue>,
     repeats: Arc<Repeats>,
+    /// Bytes that may be on their way to leaders. `load` stops counting them when their submissions expire.
+    passing_on: Arc<Semaphore>,
     pub(crate) staging: Staging,
     /// By shard, from its first submission on.
     proposals: [OnceLock<Arc<Proposals>>; limits::DATA_SHARDS as usize + 1],
@@ -70,6 +74,7 @@ impl Admission {
             load: Arc::default(),
             commits,
             repeats: Arc::default(),
+            passing_on: Arc::new(Semaphore::new(limits::NODE_BYTES)),
             staging: Staging::default(),
             proposals: std::array::from_fn(|_| OnceLock::new()),
         });
@@ -153,9 +158,7 @@ impl Admission {
             Ok(token) => {
                 let submission = Waiting { outbox: outbox.clone(), token, shard, command, read };
                 match leader {
-                    Some(leader) => {
-                        _ = tokio::spawn(pass_on(leader, submission, self.node.timing.submission))
-                    }
+                    Some(leader) => self.pass_on(leader, submission),
                     None => self.decide(submission, admitted).await,
                 }
             }
@@ -165,6 +168,38 @@ impl Admission {
             }
         }
         Ok(())
+    }
+
+    /// Lets the leader decide, for a gateway that does not reach it. On a slow link that takes longer than the gateway waits, so the
+    /// outcome may go to a repetition, or be found in this node's copy by a later one.
+    fn pass_on(&self, leader: Arc<Peer>, submission: Waiting) {
+        let token = submission.token;
+        if let Look::Decided(outcome) = self.look_at(&submission)
+            && matches!(
+                outcome.outcome,
+                Some(Answer::Accepted(_) | Answer::Superseded(_) | Answer::OnSide(_))
+            )
+        {
+            return submission.outbox.answer(token, *outcome);
+        }
+        let Some(sink) = self.repeats.enter(&submission) else { return };
+        let bytes = u32::try_from(submission.command.len()).unwrap_or(u32::MAX);
+        let Ok(room) = self.passing_on.clone().try_acquire_many_owned(bytes) else {
+            return sink
+                .complete(token, Some(overloaded("too many command bytes are on their way to a leader")));
+        };
+        let (limit, progress) = (self.node.timing.submission, Progress::default());
+        let Waiting { shard, command, .. } = submission;
+        let mut request = tonic::Request::new(SubmitRequest { hello: leader.hello(), shard, command });
+        request.extensions_mut().insert(progress.clone());
+        tokio::spawn(async move {
+            let outcome = match leader.ask_while(&progress, limit, leader.bulk().submit(request)).await {
+                Ok(response) => response.outcome.unwrap_or_else(|| unknown("the leader returned no outcome")),
+                Err(error) => unknown(error),
+            };
+            drop(room);
+            sink.complete(token, Some(outcome));
+        });
     }
 
     /// Takes one submission that another node passes on, and returns its outcome.
@@ -243,7 +278,13 @@ impl Admission {
         }
         let Kind::Group(group) = command else { return Look::Propose(shard) };
         if !is_commit(group) {
-            return check_roster(shard, group);
+            // A large message can take longer than its author waits. Another copy in the log would take as long again.
+            let is_large = submission.command.len() >= limits::REPEAT_SHARED_BYTES;
+            return match is_large.then(|| shard.reader().repeated(group, self.node.clock.now_ms())) {
+                Some(Ok(Some(outcome))) => Look::decided(outcome),
+                Some(Err(error)) => Look::decided(unknown(error)),
+                Some(Ok(None)) | None => check_roster(shard, group),
+            };
         }
         match shard.reader().decided(group, self.node.clock.now_ms()) {
             Ok(Some(outcome)) => Look::decided(outcome),
@@ -343,18 +384,6 @@ async fn decide_again(admission: Weak<Admission>, mut waited: mpsc::UnboundedRec
         }
         admission.propose(admitted).await;
     }
-}
-
-/// Lets the leader decide, for a gateway that does not reach it, and answers with its words.
-async fn pass_on(leader: Arc<Peer>, submission: Waiting, limit: Duration) {
-    let Waiting { outbox, token, shard, command, .. } = submission;
-    let request = SubmitRequest { hello: leader.hello(), shard, command };
-    let mut client = leader.bulk();
-    let outcome = match leader.ask(limit, client.submit(request)).await {
-        Ok(response) => response.outcome.unwrap_or_else(|| unknown("the leader returned no outcome")),
-        Err(error) => unknown(error),
-    };
-    outbox.answer(token, outcome);
 }
 
 /// What a submission needs.

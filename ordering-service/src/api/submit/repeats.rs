@@ -16,7 +16,7 @@ type Key = (ShardId, Bytes);
 /// Where the outcome goes, and under which token.
 type Repeat = (Arc<Outbox>, u64);
 
-/// The large messages that this node has proposed and that are not decided yet, with their repetitions.
+/// The large messages that this node has proposed or passed on and that are not decided yet, with their repetitions.
 #[derive(Default)]
 pub(super) struct Repeats(Mutex<HashMap<Key, Vec<Repeat>>>);
 

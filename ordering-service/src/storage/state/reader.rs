@@ -147,6 +147,17 @@ impl ShardReader {
         Ok(is_for_good.then(|| answer.into()))
     }
 
+    /// The outcome of a message that is in the log already.
+    pub(crate) fn repeated(
+        &self,
+        message: &GroupSubmission,
+        at_ms: u64,
+    ) -> Result<Option<Outcome>, StorageError> {
+        let origin = Origin { index: 0, at_ms, wanted: true };
+        let (answer, is_new) = groups::submit(&mut Batch::new(&self.state)?, message.clone(), origin)?;
+        Ok((!is_new && matches!(answer, Answer::Accepted(_) | Answer::OnSide(_))).then(|| answer.into()))
+    }
+
     /// Entries of a group after `after_seq`, in order. Stops after `max_entries` (at most `PAGE_ENTRIES`), or when the next
     /// would exceed `max_bytes` (but gives at least one). Empty if there is none, or no such group. [`StorageError::Pruned`] if the
     /// next was given up.
