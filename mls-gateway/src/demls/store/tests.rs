@@ -47,6 +47,21 @@ fn a_storage_that_is_only_bound_to_a_cluster_knows_no_revocations() {
 }
 
 #[test]
+fn a_storage_of_an_older_version_knows_the_revocations_only_if_it_has_a_group_from_a_node() {
+    for has_group_from_node in [false, true] {
+        let dir = TempDir::new().unwrap();
+        let store = Arc::new(open(&dir).unwrap());
+        let created_here = GroupRows::new(Arc::clone(&store), group(1));
+        created_here.set_promise(&Promise::default()).unwrap();
+        created_here.set_provisional(Some(&Provisional::Waiting)).unwrap();
+        if has_group_from_node {
+            GroupRows::new(Arc::clone(&store), group(2)).set_promise(&Promise::default()).unwrap();
+        }
+        assert_eq!(store.restrictions().unwrap(), (vec![], 0, has_group_from_node));
+    }
+}
+
+#[test]
 fn a_gateway_that_is_moved_to_another_cluster_starts_empty_and_keeps_its_former_data() {
     let dir = TempDir::new().unwrap();
     let open_for = |cluster| Store::open_for(dir.path(), cluster, &Randomness::from_os()).unwrap();
