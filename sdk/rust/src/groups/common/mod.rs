@@ -17,6 +17,7 @@ pub(crate) mod provider;
 pub(crate) mod roles;
 mod roster;
 mod setup;
+mod storage;
 pub(crate) mod substitute;
 mod timeline;
 pub(crate) mod wire;

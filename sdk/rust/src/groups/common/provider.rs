@@ -14,7 +14,7 @@ use openmls_rust_crypto::RustCrypto;
 use openmls_traits::OpenMlsProvider;
 use zeroize::Zeroize;
 
-use super::crypto::Crypto;
+use super::{crypto::Crypto, storage::Storage};
 use crate::{
     model::Values,
     store::epoch_secrets::{self, EpochSecrets},
@@ -23,7 +23,7 @@ use crate::{
 /// The OpenMLS provider of one operation.
 pub(crate) struct Provider {
     crypto: Crypto,
-    storage: MemoryStorage,
+    storage: Storage,
     /// The values may differ from what is stored.
     is_touched: AtomicBool,
 }
@@ -34,7 +34,7 @@ impl Provider {
         let values = std::mem::take(&mut values.0);
         Provider {
             crypto: Crypto(crypto),
-            storage: MemoryStorage { values: values.into() },
+            storage: Storage(MemoryStorage { values: values.into() }),
             is_touched: true.into(),
         }
     }
@@ -46,13 +46,7 @@ impl Provider {
 
     /// A copy of what OpenMLS has stored.
     pub(crate) fn values(&self) -> Values {
-        Values(self.storage.values.read().unwrap_or_else(|p| p.into_inner()).clone())
-    }
-
-    /// Fails if a value is no JSON. OpenMLS's storage would panic when it reads that.
-    pub(crate) fn check_syntax(&self) -> Result<(), serde_json::Error> {
-        let values = self.storage.values.read().unwrap_or_else(|p| p.into_inner());
-        values.values().try_for_each(|value| serde_json::from_slice::<serde::de::IgnoredAny>(value).map(drop))
+        Values(self.storage.0.values.read().unwrap_or_else(|p| p.into_inner()).clone())
     }
 
     /// Whether the values may have changed since this was last asked. Comparing them would take as long as the group is large.
@@ -62,7 +56,7 @@ impl Provider {
 
     /// Takes the secrets of the current epoch out of the values, if OpenMLS has written them since.
     pub(crate) fn take_epoch_secrets(&self) -> Option<EpochSecrets> {
-        let mut values = self.storage.values.write().unwrap_or_else(|p| p.into_inner());
+        let mut values = self.storage.0.values.write().unwrap_or_else(|p| p.into_inner());
         let (_, value) = values.iter_mut().find(|(key, _)| key.starts_with(epoch_secrets::KEY))?;
         EpochSecrets::split_off(value).inspect(|_| self.is_touched.store(true, Relaxed))
     }
@@ -70,14 +64,14 @@ impl Provider {
     /// The KeyPackages whose private parts are held.
     pub(crate) fn key_packages(&self) -> Vec<KeyPackageBundle> {
         // OpenMLS finds them by reference only.
-        let values = self.storage.values.read().unwrap_or_else(|p| p.into_inner());
+        let values = self.storage.0.values.read().unwrap_or_else(|p| p.into_inner());
         let held = values.iter().filter(|(key, _)| key.starts_with(b"KeyPackage"));
         held.filter_map(|(_, value)| serde_json::from_slice(value).ok()).collect()
     }
 
     /// Everything that OpenMLS has stored is forgotten.
     pub(crate) fn clear(&self) {
-        let mut values = self.storage.values.write().unwrap_or_else(|p| p.into_inner());
+        let mut values = self.storage.0.values.write().unwrap_or_else(|p| p.into_inner());
         values.values_mut().for_each(Zeroize::zeroize);
         values.clear();
         self.is_touched.store(true, Relaxed);
@@ -99,9 +93,9 @@ impl fmt::Debug for Provider {
 impl OpenMlsProvider for Provider {
     type CryptoProvider = Crypto;
     type RandProvider = RustCrypto;
-    type StorageProvider = MemoryStorage;
+    type StorageProvider = Storage;
 
-    fn storage(&self) -> &MemoryStorage {
+    fn storage(&self) -> &Storage {
         self.is_touched.store(true, Relaxed);
         &self.storage
     }

@@ -134,7 +134,6 @@ impl SendGroup {
             return Ok(None);
         }
         let space = Space::load(crypto, stored);
-        space.provider.check_syntax().map_err(|e| DimlsError::Damaged(e.to_string()))?;
         let id = openmls::prelude::GroupId::from_slice(group_id.as_bytes());
         match MlsGroup::load(space.provider.storage(), &id) {
             Ok(Some(mls)) => Ok(Some(SendGroup { space, mls })),

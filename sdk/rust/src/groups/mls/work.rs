@@ -71,7 +71,6 @@ impl GroupWork {
         let mls = if stored.values.is_empty() {
             None
         } else {
-            whole.check_syntax().map_err(|e| StoreError::damaged("state of a group", e))?;
             MlsGroup::load(whole.storage(), &mls_group_id(group))
                 .map_err(|e| StoreError::damaged("state of a group", e))?
         };
