@@ -67,10 +67,9 @@ impl Backend for GroupId {
     }
 
     fn is_open(&self, app: &App) -> bool {
-        app.client().record(self).map_or_else(
-            |error| error.is_damage(),
-            |record| !record.is_forgotten && !matches!(record.status, Status::Left(_) | Status::Closed),
-        )
+        app.client()
+            .record(self)
+            .map_or_else(|error| error.is_damage(), |record| !record.is_forgotten && !record.has_ended())
     }
 
     fn fill_state(&self, app: &App, state: &mut GroupState) -> Result<(), Error> {

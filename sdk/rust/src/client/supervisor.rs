@@ -224,8 +224,7 @@ async fn supervise_groups(client: Client) {
             // A member that has lost its position gets one task to resync.
             let is_wanted = match has_finished {
                 None => {
-                    client.driver(&group).follows()
-                        || client.record(&group).is_ok_and(|r| r.has_lost_its_place())
+                    client.driver(&group).follows() || client.record(&group).is_ok_and(|r| r.has_to_rejoin())
                 }
                 Some(has_finished) => has_finished && client.driver(&group).follows(),
             };

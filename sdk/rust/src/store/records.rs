@@ -494,9 +494,14 @@ impl GroupRecord {
         }
     }
 
+    /// Whether this client is a member that needs a new state, by an external commit or by a Welcome that is already in the log.
+    pub(crate) fn has_to_rejoin(&self) -> bool {
+        self.has_lost_its_place() || self.moves_to_new_leaf()
+    }
+
     /// Whether reading the log is not enough for this client to go on.
     pub(crate) fn needs_way_back(&self) -> bool {
-        self.has_lost_its_place() || self.moves_to_new_leaf() || self.status == Status::Waiting
+        self.has_to_rejoin() || self.status == Status::Waiting
     }
 
     /// Whether this is an invitation without an MLS state. The client does not read the group, and joins by an external commit once the
@@ -505,9 +510,9 @@ impl GroupRecord {
         self.has_dropped_state && self.unconfirmed && self.status == Status::Joining
     }
 
-    /// The status for the user. The leaf of a dormant invitation is still in the group.
+    /// The status for the user. A client that has a leaf is a member, also while it holds no state for that leaf.
     pub(crate) fn shown_status(&self) -> Status {
-        if self.is_dormant() { Status::Active } else { self.status.clone() }
+        if self.is_dormant() || self.moves_to_new_leaf() { Status::Active } else { self.status.clone() }
     }
 
     /// Whether this client's stay in the group is over, so that only a new invitation or join begins another.

@@ -66,7 +66,11 @@ struct Row {
 }
 
 /// The client's state is in the file of its name.
-async fn open(service: &Service, name: &str, invitations: Invitations) -> (App, Arc<FaultyTransport>) {
+pub(crate) async fn open(
+    service: &Service,
+    name: &str,
+    invitations: Invitations,
+) -> (App, Arc<FaultyTransport>) {
     let mut store = Store::open(Path::new(name)).unwrap();
     if Identity::load(&store).unwrap().is_none() {
         Identity::create(&mut store, id(name), DEFAULT_CIPHERSUITE).unwrap();

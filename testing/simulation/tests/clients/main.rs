@@ -18,6 +18,7 @@ mod invitations;
 mod kinds;
 mod large_groups;
 mod machines;
+mod new_leaves;
 mod people;
 mod regions;
 mod reinvitations;

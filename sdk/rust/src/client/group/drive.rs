@@ -229,7 +229,7 @@ impl GroupDriver<'_> {
 
     fn situation(&self, work: &Work<'_>, run: &Run) -> Result<Situation, Error> {
         let record = &work.record;
-        let is_lost = record.has_lost_its_place() || record.moves_to_new_leaf();
+        let is_lost = record.has_to_rejoin();
         let standing = match record.status {
             _ if record.is_dormant() => Standing::Out,
             // The task that follows the group resyncs, after a random pause.

@@ -16,7 +16,7 @@ use crate::{
     groups::demls,
     intents::{Goal, Log},
     limits::GAP_ATTEMPTS,
-    store::{Durability, OutboxItem, Status, Store, outbox::Special},
+    store::{Durability, OutboxItem, Store, outbox::Special},
 };
 
 /// A sent message. It is in the log or, in a DeMLS group without a quorum, on a branch.
@@ -137,7 +137,7 @@ impl GroupDriver<'_> {
     }
 
     async fn send_as(&self, body: Vec<u8>, special: Option<Special>) -> Result<Sent, Error> {
-        if self.record().map(|record| record.has_lost_its_place() || record.status == Status::Waiting)? {
+        if self.record()?.needs_way_back() {
             self.catch_up_or_resync().await?;
             self.with(|work| work.check_active())?;
         }

@@ -109,10 +109,7 @@ impl GroupDriver<'_> {
             self.with(|work| {
                 work.record.has_new_leaf = false;
                 if matches!(work.record.status, Status::Left(_)) {
-                    work.close_intents();
-                    if let Work::Branching(work) = work {
-                        work.forget_states()?;
-                    }
+                    work.forget_state(work.record.status.clone())?;
                 }
                 Ok(())
             })?;

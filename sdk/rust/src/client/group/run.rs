@@ -68,6 +68,7 @@ impl GroupDriver<'_> {
                     continue;
                 }
                 Ok(record) if record.has_lost_its_place() => Box::pin(self.resync_after_jitter()).await,
+                Ok(record) if record.moves_to_new_leaf() => Box::pin(self.catch_up_or_resync()).await,
                 Ok(record) if !record.takes_part() => return,
                 Ok(_) => match self.follow_once(handle, &mut backoff).await {
                     Err(Error::Call(error)) if error.branch_lost().is_some() => {
@@ -104,7 +105,7 @@ impl GroupDriver<'_> {
                     return;
                 }
             };
-            if self.record().is_ok_and(|record| !record.has_lost_its_place() && !record.takes_part()) {
+            if self.record().is_ok_and(|record| !record.has_to_rejoin() && !record.takes_part()) {
                 return;
             }
             Tally::count(&self.tally().reconnects);

@@ -164,7 +164,7 @@ impl Base {
     pub(crate) fn check_room(&self) -> Result<(), Error> {
         // A client that is about to be added again, or to join by an external commit, keeps its messages until then.
         let is_rejoining = self.record.status == Status::Joining && self.record.join_reason.is_some();
-        if self.record.status != Status::Waiting && !is_rejoining {
+        if self.record.status != Status::Waiting && !is_rejoining && !self.record.moves_to_new_leaf() {
             self.check_active()?;
         }
         if self.is_leaving() {
