@@ -40,11 +40,20 @@ if (($# > 0)) || [[ -n ${SLOW:-} ]]; then profile=slow options+=(--ignore-defaul
 results=target/nextest/$profile/junit.xml
 rm -f "$results"
 
+if (($# == 0)); then
+  # It has no deadlines, so it takes what the tests leave of the processors.
+  chart_log=$(mktemp)
+  nice -n 19 scripts/attempt.sh chart 90 helm/test.sh >"$chart_log" 2>&1 &
+  chart=$!
+  trap 'kill "$chart" 2>/dev/null || true; rm -f "$chart_log"; report' EXIT
+fi
+
 failed=0
 "$nextest" nextest run --locked --profile "$profile" "${packages[@]}" "${options[@]}" "$@" || failed=1
 [[ ! -f $results ]] || scripts/junit.py "$results" || failed=1
 if (($# == 0)); then
   doc_tests --doc || failed=1
-  scripts/attempt.sh chart 20 helm/test.sh || failed=1
+  tail -n +1 -f --pid "$chart" "$chart_log"
+  wait "$chart" || failed=1
 fi
 exit "$failed"
