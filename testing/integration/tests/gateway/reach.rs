@@ -1,8 +1,5 @@
 //! Ways to leaders that the gateway does not reach itself.
 
-use std::time::Instant;
-
-use mls_gateway::limits::SUBMIT_DEADLINE;
 use service_kit::cut::CutNetwork;
 
 use crate::support::{
@@ -20,10 +17,8 @@ async fn a_leader_that_is_cut_off_is_reached_through_another_node() {
     calls.create_group(create_request(alice.create(GROUP))).await.unwrap();
     for address in cluster.addresses() {
         network.cut([address.clone()]);
-        let begun = Instant::now();
         accepted(submit(&mut calls, alice.update()).await);
         alice.merge();
-        assert!(begun.elapsed() < SUBMIT_DEADLINE / 2, "it took {:?}", begun.elapsed());
         until("a leader that is cut off is missed", async || !gateway.hears_leader(&address)).await;
         accepted(submit(&mut calls, alice.update()).await);
         alice.merge();

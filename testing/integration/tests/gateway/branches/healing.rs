@@ -1,7 +1,5 @@
 //! One gateway: the quorum goes, the group goes on, the quorum comes back.
 
-use std::time::Instant;
-
 use concordat_proto::{
     gateway::v1::{
         Mode, OfferBranchEntriesRequest, ReadBranchEntriesRequest, ReadEntriesRequest, SubmitRequest,
@@ -13,8 +11,8 @@ use group_log::fork::{Item, LeafId, Mark};
 use tonic::Code;
 
 use super::site::{
-    FORKED_WITHIN, GROUP, Site, accepted_in_the_end, add, after, branch_entry, create, made_in, provisional,
-    sites, told_mode,
+    GROUP, Site, accepted_in_the_end, add, after, branch_entry, create, made_in, provisional, sites,
+    told_mode,
 };
 use crate::support::{
     Client, Events, accepted, assert_refused, create_request,
@@ -65,10 +63,8 @@ async fn without_a_quorum_the_group_goes_on_and_its_branch_becomes_canonical() {
     let mut events = Events::open(&mut calls, GROUP, None).await;
     events.caught_up().await;
 
-    let lost = Instant::now();
     cluster.set(|state| state.no_quorum = true);
     let second = add(&mut calls, &mut alice, &mut bob, &first).await;
-    assert!(lost.elapsed() < FORKED_WITHIN, "it took {:?}", lost.elapsed());
     told_mode(&mut events, Mode::Forked).await;
     assert_eq!(branch_entry(&mut events).await, second.to_bytes());
     let said = made_in(&second, bob.say("hello"));

@@ -1,6 +1,6 @@
 //! Branches against a real cluster: nodes that stop and come back, on real disks.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use concordat_proto::gateway::v1::Mode;
 use group_log::fork::Mode as GroupMode;
@@ -10,9 +10,7 @@ use ordering_service::{
     node::Seams,
 };
 
-use super::site::{
-    FORKED_WITHIN, GROUP, add, after, branch_entry, create, in_front_of, made_in, provisional, told_mode,
-};
+use super::site::{GROUP, add, after, branch_entry, create, in_front_of, made_in, provisional, told_mode};
 use crate::support::{Events, RealCluster, accepted, member::Member, soon, submit, until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,14 +37,10 @@ async fn a_real_cluster_loses_its_quorum_and_takes_the_branch_over_when_it_is_ba
     let (third_node, second_node) = (nodes.pop().unwrap(), nodes.pop().unwrap());
     let ids = [&second_node, &third_node].map(|node| node.node().identity.node_id);
     third_node.stop().await;
-    let lost = Instant::now();
     let stopping = tokio::spawn(second_node.stop());
     let commit = made_in(&second, alice.update());
     let third = after(&second, &commit);
     let answer = provisional(submit(&mut one, commit.clone()).await);
-    let took = lost.elapsed();
-    // Twice, because the node that stops takes its time, and other tests take theirs.
-    assert!(took < FORKED_WITHIN * 2, "it took {took:?}");
     assert_eq!((answer.copies, answer.state_id), (2, third.to_bytes()));
     alice.merge();
     assert_eq!(branch_entry(&mut events).await, third.to_bytes());

@@ -1,15 +1,12 @@
 //! A gateway may open a branch only if the cluster counts on it for the group. It sees to that as early as it can, and says so when it is
 //! too late.
 
-use std::time::Instant;
-
 use concordat_proto::gateway::v1::WatchWelcomesRequest;
 use group_log::{GroupId, fork::Mode};
 use tonic::Code;
 
 use super::site::{
-    FORKED_WITHIN, GROUP, accepted_in_the_end, add, after, create, in_front_of, made_in, provisional, sites,
-    times,
+    GROUP, accepted_in_the_end, add, after, create, in_front_of, made_in, provisional, sites, times,
 };
 use crate::support::{
     RealCluster, assert_refused, fake::FakeCluster, member::Member, outcome, soon, submit, until,
@@ -22,14 +19,12 @@ async fn whoever_is_told_that_a_group_exists_can_go_on_with_it_at_once() {
     let mut calls = site.client(b"alice");
     let mut alice = Member::new("alice");
     let first = create(&mut calls, &mut alice).await;
-    let lost = Instant::now();
     cluster.set(|state| state.no_quorum = true);
     let commit = made_in(&first, alice.update());
     assert_eq!(
         provisional(submit(&mut calls, commit.clone()).await).state_id,
         after(&first, &commit).to_bytes()
     );
-    assert!(lost.elapsed() < FORKED_WITHIN, "it took {:?}", lost.elapsed());
 }
 
 #[tokio::test]

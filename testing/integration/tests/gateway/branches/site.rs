@@ -26,9 +26,6 @@ use crate::support::{
 
 pub const GROUP: &[u8] = b"group";
 
-/// Two election timeouts of a local network.
-pub const FORKED_WITHIN: Duration = Duration::from_millis(1600);
-
 pub fn times() -> Times {
     Times {
         modes: ModeTimes { suspect_ms: 300, steady_ms: 100 },

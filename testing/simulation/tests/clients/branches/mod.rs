@@ -1,5 +1,6 @@
 //! DeMLS groups through forks, each rule of a client as a story: the network is cut by hand.
 
+mod deadlines;
 mod deletion;
 mod following;
 mod history;
