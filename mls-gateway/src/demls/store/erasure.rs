@@ -3,7 +3,7 @@
 use group_log::account::Restriction;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, WriteBatch};
 
-use super::{GROUP, PROVISIONAL, Store, StoreError, directory::DIRECTORY};
+use super::{GROUP, Store, StoreError, directory::DIRECTORY};
 
 /// A restriction, by the digest of its person. Alone: the number up to which they are here, followed by one more byte if the copy has
 /// never been complete. Older versions ignore that byte.
@@ -20,9 +20,9 @@ type Mark = (u64, bool);
 
 impl Store {
     /// The restrictions, the number up to which they are here, and whether they have ever been complete. Blocks.
-    pub(crate) fn restrictions(&self) -> Result<(Vec<Restriction>, u64, bool), StoreError> {
+    pub(crate) fn restrictions(&self, is_site: bool) -> Result<(Vec<Restriction>, u64, bool), StoreError> {
         // Older versions wrote no number in a cluster without revocations. One that has read from a node has had that empty list.
-        if self.get(&[RESTRICTION])?.is_none() && !self.has_read_from_a_node()? {
+        if self.get(&[RESTRICTION])?.is_none() && !self.has_read_from_a_node(is_site)? {
             self.put_restrictions(&[], Some((0, false)))?;
         }
         let (all, mark) = self.read_restrictions(RESTRICTION)?;
@@ -30,11 +30,10 @@ impl Store {
         Ok((all, last, is_complete))
     }
 
-    /// The directory and the groups come from nodes, except for a group that was created at a site. Being bound to a cluster proves
-    /// nothing, because `--cluster-id` does that without any contact.
-    fn has_read_from_a_node(&self) -> Result<bool, StoreError> {
-        let count = |kind| self.scan(&[kind], &[kind]).try_fold(0_usize, |count, row| row.map(|_| count + 1));
-        Ok(self.get(&[DIRECTORY])?.is_some() || count(GROUP)? > count(PROVISIONAL)?)
+    /// A site copies the directory only from a node, but can create groups and have them confirmed through a neighbour. Any other gateway
+    /// stores a group only after a node has described it. Being bound to a cluster proves nothing: `--cluster-id` does that without contact.
+    fn has_read_from_a_node(&self, is_site: bool) -> Result<bool, StoreError> {
+        Ok(self.get(&[DIRECTORY])?.is_some() || (!is_site && self.scan(&[GROUP], &[GROUP]).next().is_some()))
     }
 
     /// The restrictions that neighbours have relayed, and the number up to which they are here. Blocks.
