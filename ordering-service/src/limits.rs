@@ -52,7 +52,7 @@ pub(crate) const NODE_SUBMISSIONS: usize = 65_536;
 pub(crate) const NODE_BYTES: usize = 256 << 20;
 /// Commits for one epoch of one group that wait on this leader for the first of them to be decided.
 pub(crate) const WAITING_COMMITS_PER_GROUP: usize = 1_024;
-/// From this size on, a message that is submitted again while it is under way, or once it is in the log, is not proposed again, ...
+/// From this size on, a message that is submitted again while it is under way, or once its outcome is settled, is not proposed again, ...
 pub(crate) const REPEAT_SHARED_BYTES: usize = 16 << 10;
 /// ... up to so many times.
 pub(crate) const REPEATS_PER_MESSAGE: usize = 1_024;

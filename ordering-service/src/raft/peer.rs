@@ -145,18 +145,17 @@ impl Peer {
         }
     }
 
-    /// Like [`ask`](Self::ask) for a paced request, but `limit` starts again whenever `progress` has changed.
+    /// Like [`ask`](Self::ask), but `limit` starts again as long as `keeps_waiting` holds. A connection that falls silent ends the request.
     pub(crate) async fn ask_while<T>(
         &self,
-        progress: &Progress,
         limit: Duration,
+        keeps_waiting: impl Fn() -> bool,
         request: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, PeerError> {
         let mut request = pin!(request);
         loop {
-            let carried = progress.bytes();
             match self.ask(limit, &mut request).await {
-                Err(PeerError::TimedOut { .. }) if progress.bytes() != carried => {}
+                Err(PeerError::TimedOut { .. }) if keeps_waiting() => {}
                 answer => return answer,
             }
         }

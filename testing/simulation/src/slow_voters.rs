@@ -1,14 +1,15 @@
 //! A slow link whose queue has no bound divides the voters, and each shard gets a large message at the same moment.
 //!
-//! Invariant: each message is accepted in about the time that its copies need, enters the log once however often it is submitted, and costs no
-//! shard its leader. The seed draws the timing, the voters, their sides, and the node that passes each message on to its leader.
+//! Invariant: each message gets its outcome in about the time that its copies need, and costs no shard its leader. However often it is
+//! submitted, it enters the log once, or not at all if commits have overtaken it, and no copy crosses the link twice. The seed draws the
+//! timing, the voters, their sides, and the node that passes each message on to its leader.
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use concordat_proto::{
-    log::v1::{Application, Content, Create, GroupKind, content::Content as Kind},
+    log::v1::{Application, Commit, Content, Create, GroupKind, Reason, content::Content as Kind},
     ordering::v1::{Command, GroupSubmission, Submission, SubmitRequest, command, outcome::Outcome},
 };
 use futures::{StreamExt, future::try_join_all, stream};
@@ -26,7 +27,10 @@ use crate::{
     world::{Common, Sites, World},
 };
 
-const SHARDS: [u32; 3] = [1, 2, 3];
+const SHARDS: [u32; 4] = [1, 2, 3, 4];
+/// In this shard the message is for an epoch that is too old.
+const OVERTAKEN: u32 = 4;
+const OVERTAKEN_BY: u64 = 10;
 /// At 1 Mbit/s, one copy takes longer than a node waits for an outcome.
 const LARGE_BYTES: usize = 500_000;
 /// For what does not depend on the link's rate.
@@ -62,23 +66,42 @@ pub async fn run(seed: u64) -> anyhow::Result<String> {
     for shard in SHARDS {
         client.assign(&GroupId::new(group(shard))?, shard, SOON).await?;
         let create = Create { kind: GroupKind::Mls.into(), policy: None, group_info: "group info".into() };
-        client.submit(shard, &submission(shard, Kind::Create(create)), SOON).await?;
+        client.submit(shard, &submission(shard, 0, Kind::Create(create)), SOON).await?;
     }
-    world.wire().add_line_with_one_queue(site, quality);
+    for epoch in 0..OVERTAKEN_BY {
+        let commit = Kind::Commit(Commit { message: epoch.to_string().into(), ..Commit::default() });
+        client.submit(OVERTAKEN, &submission(OVERTAKEN, epoch, commit), SOON).await?;
+    }
+    let line = world.wire().add_line_with_one_queue(site.clone(), quality);
+    let carried = || {
+        let traffic = world.wire().traffic(line);
+        traffic.inbound + traffic.outbound
+    };
     // The leaders settle.
     sleep(SOON).await;
+    let (before, idle, begun) = (ends(&world)?, carried(), Instant::now());
 
-    let (before, begun) = (ends(&world)?, Instant::now());
-    let submits = SHARDS.map(|shard| {
-        let pause = Duration::from_millis(rng.random_range(100..8_000));
-        submit_until_accepted(&world, rng.random_range(1..=voters), shard, pause)
-    });
-    let limit = quality.takes(SHARDS.len() * voters as usize * LARGE_BYTES) * 2 + SOON;
-    let submitted = timeout(limit, try_join_all(submits)).await;
+    let (mut copies, mut submits) = (0, Vec::new());
+    for shard in SHARDS {
+        let leader = world.leader(shard).context("no leader")?;
+        // A follower whose own copy is still under way passes a message on again if nobody has waited for the outcome.
+        let (node, pause) = match shard {
+            OVERTAKEN => (rng.random_range(1..=voters), Some(SOON / 4)),
+            1 => (leader, Some(Duration::from_millis(rng.random_range(100..8_000)))),
+            _ => (rng.random_range(1..=voters), None),
+        };
+        let is_across = |id: &u64| site.contains(&(*id as Party)) != site.contains(&(leader as Party));
+        copies += if shard == OVERTAKEN { 0 } else { (1..=voters).chain([node]).filter(is_across).count() };
+        submits.push(submit_until_answered(&world, node, shard, pause));
+    }
+    let submitted = timeout(quality.takes(copies * LARGE_BYTES) * 3 + 2 * SOON, try_join_all(submits)).await;
     let (after, took) = (ends(&world)?, begun.elapsed());
-    let expected = Vec::from_iter(before.iter().map(|(term, last)| (*term, last + 1)));
+    let grown = |(shard, (term, last)): (u32, &(u64, u64))| (*term, last + u64::from(shard != OVERTAKEN));
+    let expected = Vec::from_iter(SHARDS.into_iter().zip(&before).map(grown));
     ensure!(after == expected, "the terms and last indexes went from {before:?} to {after:?} in {took:.1?}");
-    submitted.with_context(|| format!("not all messages are accepted after {took:.1?}"))??;
+    submitted.with_context(|| format!("not all messages are answered after {took:.1?}"))??;
+    let bulk = carried() as f64 - idle as f64 * (1.0 + took.div_duration_f64(SOON));
+    ensure!(bulk < (copies * LARGE_BYTES) as f64 * 1.15, "{bulk:.0} bytes for {copies} copies");
     Ok(format!("{timing}, {voters} voters, {took:.1?}, trace {:016x}", machine::seen()))
 }
 
@@ -94,13 +117,23 @@ fn ends(world: &World) -> anyhow::Result<Vec<(u64, u64)>> {
         .collect()
 }
 
-/// Does what a gateway does that reaches only `node`, and submits once more after the acceptance, as if that answer had been lost.
-async fn submit_until_accepted(world: &World, node: u64, shard: u32, pause: Duration) -> anyhow::Result<()> {
+/// Does what a gateway does that reaches only `node`. With a `pause` between attempts, it also submits once more after the outcome, as if
+/// that answer had been lost.
+async fn submit_until_answered(
+    world: &World,
+    node: u64,
+    shard: u32,
+    pause: Option<Duration>,
+) -> anyhow::Result<()> {
     let message = Kind::Application(Application { message: vec![7; LARGE_BYTES].into() });
-    let command = Bytes::from(submission(shard, message).encode_to_vec());
+    let command = Bytes::from(submission(shard, 0, message).encode_to_vec());
     let mut wire = world.ground().client.wire(&world.node_address(node));
-    let mut accepted = 0;
-    while accepted < 2 {
+    let is_expected = |outcome: &Outcome| match outcome {
+        Outcome::Refused(refused) => shard == OVERTAKEN && refused.reason() == Reason::EpochTooOld,
+        other => shard != OVERTAKEN && matches!(other, Outcome::Accepted(_)),
+    };
+    let mut answered = 0;
+    while answered < 1 + usize::from(pause.is_some()) {
         let submissions = vec![Submission { shard, command: command.clone(), ..Submission::default() }];
         let mut request =
             ordering::request(stream::iter([SubmitRequest { submissions, ..SubmitRequest::default() }]));
@@ -108,9 +141,9 @@ async fn submit_until_accepted(world: &World, node: u64, shard: u32, pause: Dura
         let mut answers = wire.submit(request).await?.into_inner();
         while let Some(answer) = answers.next().await {
             let outcomes = answer?.outcomes.into_iter().filter_map(|of| of.outcome?.outcome);
-            accepted += outcomes.filter(|outcome| matches!(outcome, Outcome::Accepted(_))).count();
+            answered += outcomes.filter(is_expected).count();
         }
-        sleep(pause).await;
+        sleep(pause.unwrap_or_default()).await;
     }
     Ok(())
 }
@@ -119,8 +152,8 @@ fn group(shard: u32) -> Bytes {
     format!("group {shard}").into()
 }
 
-fn submission(shard: u32, content: Kind) -> Command {
+fn submission(shard: u32, epoch: u64, content: Kind) -> Command {
     let (group_id, author, content) = (group(shard), "ann".into(), Some(Content { content: Some(content) }));
-    let submission = GroupSubmission { group_id, author, content, ..GroupSubmission::default() };
+    let submission = GroupSubmission { group_id, author, epoch, content, ..GroupSubmission::default() };
     Command { command: Some(command::Command::Group(submission)) }
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     sync::{Arc, OnceLock, Weak},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -18,10 +19,7 @@ use concordat_proto::{
 use futures::StreamExt;
 use group_log::GroupKind;
 use prost::Message;
-use service_kit::{
-    pacing::Progress,
-    traces::{self, Stage},
-};
+use service_kit::traces::{self, Stage};
 use tokio::{
     sync::{Semaphore, mpsc},
     time::{Instant, timeout},
@@ -31,7 +29,7 @@ use super::{
     Caller,
     commit_queue::{CommitQueue, Entered, Epoch, Waiting},
     outbox::{Answers, NodeLoad, NotTaken, Outbox},
-    repeats::Repeats,
+    repeats::{Repeats, is_large},
     staging::Staging,
 };
 use crate::{
@@ -157,9 +155,10 @@ impl Admission {
         match outbox.begin(id, command.len(), now, span) {
             Ok(token) => {
                 let submission = Waiting { outbox: outbox.clone(), token, shard, command, read };
-                match leader {
-                    Some(leader) => self.pass_on(leader, submission),
-                    None => self.decide(submission, admitted).await,
+                match (self.settled(&submission), leader) {
+                    (Some(outcome), _) => outbox.answer(token, outcome),
+                    (None, Some(leader)) => self.pass_on(leader, submission),
+                    (None, None) => self.decide(submission, admitted).await,
                 }
             }
             Err(NotTaken::Full(message)) => outbox.refuse(id, overloaded(message)),
@@ -170,30 +169,34 @@ impl Admission {
         Ok(())
     }
 
-    /// Lets the leader decide, for a gateway that does not reach it. On a slow link that takes longer than the gateway waits, so the
-    /// outcome may go to a repetition, or be found in this node's copy by a later one.
+    /// A large submission can take longer than its author waits for the outcome. Another copy in the log would take as long again.
+    fn settled(&self, submission: &Waiting) -> Option<Outcome> {
+        let Ok(Kind::Group(group)) = submission.read.as_deref() else { return None };
+        let shard =
+            self.node.shards.get().filter(|_| is_large(&submission.command))?.get(submission.shard)?;
+        // An error comes up again when the submission is decided.
+        shard.reader().settled(group, self.node.clock.now_ms()).ok()?
+    }
+
+    /// Lets the leader decide, for a gateway that does not reach it. A large submission is waited for while that node leads, because its
+    /// repetitions would have to cross the same slow link.
     fn pass_on(&self, leader: Arc<Peer>, submission: Waiting) {
-        let token = submission.token;
-        if let Look::Decided(outcome) = self.look_at(&submission)
-            && matches!(
-                outcome.outcome,
-                Some(Answer::Accepted(_) | Answer::Superseded(_) | Answer::OnSide(_))
-            )
-        {
-            return submission.outbox.answer(token, *outcome);
-        }
         let Some(sink) = self.repeats.enter(&submission) else { return };
-        let bytes = u32::try_from(submission.command.len()).unwrap_or(u32::MAX);
+        let Waiting { token, shard, command, .. } = submission;
+        let bytes = u32::try_from(command.len()).unwrap_or(u32::MAX);
         let Ok(room) = self.passing_on.clone().try_acquire_many_owned(bytes) else {
             return sink
                 .complete(token, Some(overloaded("too many command bytes are on their way to a leader")));
         };
-        let (limit, progress) = (self.node.timing.submission, Progress::default());
-        let Waiting { shard, command, .. } = submission;
-        let mut request = tonic::Request::new(SubmitRequest { hello: leader.hello(), shard, command });
-        request.extensions_mut().insert(progress.clone());
+        let (node, is_large) = (self.node.clone(), is_large(&command));
         tokio::spawn(async move {
-            let outcome = match leader.ask_while(&progress, limit, leader.bulk().submit(request)).await {
+            let keeps_waiting =
+                || is_large && node.leader_of(shard).is_some_and(|(id, _)| id == leader.node_id());
+            let request = SubmitRequest { hello: leader.hello(), shard, command };
+            let outcome = match leader
+                .ask_while(node.timing.submission, keeps_waiting, leader.bulk().submit(request))
+                .await
+            {
                 Ok(response) => response.outcome.unwrap_or_else(|| unknown("the leader returned no outcome")),
                 Err(error) => unknown(error),
             };
@@ -209,13 +212,15 @@ impl Admission {
         }
         let outbox = self.outbox();
         let mut answers = Answers(outbox.clone());
+        // The peer decides how long it waits for a large one.
+        let limit = if is_large(&command) { Duration::MAX } else { self.node.timing.submission };
         let submission = Submission { shard, command, ..Submission::default() };
         let caller = Caller { scope: ClientScope::for_all(), is_cut_off: false };
         let decided = async {
             self.take(&outbox, vec![submission], &caller).await.ok()?;
             answers.next().await?.ok()?.outcomes.pop()?.outcome
         };
-        let decided = timeout(self.node.timing.submission, decided).await;
+        let decided = timeout(limit, decided).await;
         decided.ok().flatten().unwrap_or_else(|| unknown("not decided in time"))
     }
 
@@ -278,13 +283,7 @@ impl Admission {
         }
         let Kind::Group(group) = command else { return Look::Propose(shard) };
         if !is_commit(group) {
-            // A large message can take longer than its author waits. Another copy in the log would take as long again.
-            let is_large = submission.command.len() >= limits::REPEAT_SHARED_BYTES;
-            return match is_large.then(|| shard.reader().repeated(group, self.node.clock.now_ms())) {
-                Some(Ok(Some(outcome))) => Look::decided(outcome),
-                Some(Err(error)) => Look::decided(unknown(error)),
-                Some(Ok(None)) | None => check_roster(shard, group),
-            };
+            return check_roster(shard, group);
         }
         match shard.reader().decided(group, self.node.clock.now_ms()) {
             Ok(Some(outcome)) => Look::decided(outcome),

@@ -25,7 +25,7 @@ impl Repeats {
     pub(super) fn enter(self: &Arc<Self>, message: &Waiting) -> Option<Sink> {
         let outbox = message.outbox.clone();
         let is_for_group = matches!(message.read.as_deref(), Ok(Command::Group(_)));
-        if !is_for_group || message.command.len() < limits::REPEAT_SHARED_BYTES {
+        if !is_for_group || !is_large(&message.command) {
             return Some(outbox);
         }
         match self.0.lock().entry((message.shard, message.command.clone())) {
@@ -41,6 +41,10 @@ impl Repeats {
             }
         }
     }
+}
+
+pub(super) fn is_large(command: &Bytes) -> bool {
+    command.len() >= limits::REPEAT_SHARED_BYTES
 }
 
 struct First {

@@ -147,15 +147,28 @@ impl ShardReader {
         Ok(is_for_good.then(|| answer.into()))
     }
 
-    /// The outcome of a message that is in the log already.
-    pub(crate) fn repeated(
+    /// The outcome of a submission that cannot change the log any more: it is in the log already, or a commit has overtaken it and it is
+    /// refused for that. Any copy of the shard may give this answer.
+    pub(crate) fn settled(
         &self,
-        message: &GroupSubmission,
+        submission: &GroupSubmission,
         at_ms: u64,
     ) -> Result<Option<Outcome>, StorageError> {
+        let head = self.head(&submission.group_id)?.filter(|head| head.seq >= submission.after_void);
+        let Some(head) = head else { return Ok(None) };
+        let is_overtaken = submission.epoch < head.epoch;
+        let content = submission.content.as_ref().and_then(|of| of.content.as_ref());
+        if !is_overtaken && matches!(content, Some(log::content::Content::Commit(_))) {
+            return Ok(None);
+        }
         let origin = Origin { index: 0, at_ms, wanted: true };
-        let (answer, is_new) = groups::submit(&mut Batch::new(&self.state)?, message.clone(), origin)?;
-        Ok((!is_new && matches!(answer, Answer::Accepted(_) | Answer::OnSide(_))).then(|| answer.into()))
+        let (answer, is_new) = groups::submit(&mut Batch::new(&self.state)?, submission.clone(), origin)?;
+        let is_settled = match &answer {
+            Answer::Accepted(_) | Answer::OnSide(_) | Answer::Superseded(_) => !is_new,
+            Answer::Refused(_) => is_overtaken,
+            _ => false,
+        };
+        Ok(is_settled.then(|| answer.into()))
     }
 
     /// Entries of a group after `after_seq`, in order. Stops after `max_entries` (at most `PAGE_ENTRIES`), or when the next
