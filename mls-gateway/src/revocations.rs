@@ -43,8 +43,8 @@ struct Page {
 }
 
 /// Loads the copies on the disk. Call it before the storage is bound to a cluster. Blocks.
-pub(crate) fn load(store: &Store, is_site: bool, restrictions: &Restrictions) -> Result<(), StoreError> {
-    let (stored, last, is_complete) = store.restrictions(is_site)?;
+pub(crate) fn load(store: &Store, restrictions: &Restrictions) -> Result<(), StoreError> {
+    let (stored, last, is_complete) = store.restrictions()?;
     restrictions.extend(stored, last);
     restrictions.set_stored(last);
     if is_complete {

@@ -248,7 +248,7 @@ impl Gateway {
             tasks.push(spawn(watch_storage(&readiness, demls.data_dir.clone(), store.clone())));
         }
         if let Some(store) = &store {
-            revocations::load(store, parts.away.is_some(), &restrictions)?;
+            revocations::load(store, &restrictions)?;
             tasks.push(spawn(scrub(Arc::clone(store))));
             tasks.push(spawn(catalogue::store(Arc::clone(&cluster), Arc::clone(store))));
         }

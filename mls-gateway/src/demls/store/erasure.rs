@@ -3,7 +3,7 @@
 use group_log::account::Restriction;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, WriteBatch};
 
-use super::{GROUP, Store, StoreError, directory::DIRECTORY};
+use super::{Store, StoreError, directory::DIRECTORY};
 
 /// A restriction, by the digest of its person. Alone: the number up to which they are here, followed by one more byte if the copy has
 /// never been complete. Older versions ignore that byte.
@@ -20,20 +20,15 @@ type Mark = (u64, bool);
 
 impl Store {
     /// The restrictions, the number up to which they are here, and whether they have ever been complete. Blocks.
-    pub(crate) fn restrictions(&self, is_site: bool) -> Result<(Vec<Restriction>, u64, bool), StoreError> {
-        // Older versions wrote no number in a cluster without revocations. One that has read from a node has had that empty list.
-        if self.get(&[RESTRICTION])?.is_none() && !self.has_read_from_a_node(is_site)? {
+    pub(crate) fn restrictions(&self) -> Result<(Vec<Restriction>, u64, bool), StoreError> {
+        // Older versions wrote no number in a cluster without revocations. Only a site's copy of the directory proves that a node
+        // has sent that empty list. Groups can come through a neighbour, and `--cluster-id` binds a storage without any contact.
+        if self.get(&[RESTRICTION])?.is_none() && self.get(&[DIRECTORY])?.is_none() {
             self.put_restrictions(&[], Some((0, false)))?;
         }
         let (all, mark) = self.read_restrictions(RESTRICTION)?;
         let (last, is_complete) = mark.unwrap_or((0, true));
         Ok((all, last, is_complete))
-    }
-
-    /// A site copies the directory only from a node, but can create groups and have them confirmed through a neighbour. Any other gateway
-    /// stores a group only after a node has described it. Being bound to a cluster proves nothing: `--cluster-id` does that without contact.
-    fn has_read_from_a_node(&self, is_site: bool) -> Result<bool, StoreError> {
-        Ok(self.get(&[DIRECTORY])?.is_some() || (!is_site && self.scan(&[GROUP], &[GROUP]).next().is_some()))
     }
 
     /// The restrictions that neighbours have relayed, and the number up to which they are here. Blocks.

@@ -40,26 +40,22 @@ fn a_storage_that_is_only_bound_to_a_cluster_knows_no_revocations() {
     let dir = TempDir::new().unwrap();
     open(&dir).unwrap().bind("a").unwrap();
     let store = Arc::new(open(&dir).unwrap());
-    assert_eq!(store.restrictions(false).unwrap(), (vec![], 0, false));
+    assert_eq!(store.restrictions().unwrap(), (vec![], 0, false));
     // Data that arrives later, as from a neighbour, does not make the list complete either.
     GroupRows::new(Arc::clone(&store), group(1)).set_promise(&Promise::default()).unwrap();
-    assert_eq!(store.restrictions(false).unwrap(), (vec![], 0, false));
+    assert_eq!(store.restrictions().unwrap(), (vec![], 0, false));
 }
 
 #[test]
-fn a_storage_of_an_older_version_knows_the_revocations_only_if_it_has_read_from_a_node() {
-    for bits in 0..8 {
-        let [is_site, has_group, has_directory] = [1, 2, 4].map(|bit| bits & bit != 0);
+fn a_storage_of_an_older_version_without_revocations_knows_that_only_if_it_has_the_directory() {
+    for has_directory in [false, true] {
         let dir = TempDir::new().unwrap();
         let store = Arc::new(open(&dir).unwrap());
-        if has_group {
-            GroupRows::new(Arc::clone(&store), group(1)).set_promise(&Promise::default()).unwrap();
-        }
+        GroupRows::new(Arc::clone(&store), group(1)).set_promise(&Promise::default()).unwrap();
         if has_directory {
             store.put(&[directory::DIRECTORY], &[]).unwrap();
         }
-        let is_known = has_directory || (has_group && !is_site);
-        assert_eq!(store.restrictions(is_site).unwrap(), (vec![], 0, is_known), "{bits:03b}");
+        assert_eq!(store.restrictions().unwrap(), (vec![], 0, has_directory));
     }
 }
 

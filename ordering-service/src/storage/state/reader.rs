@@ -147,8 +147,8 @@ impl ShardReader {
         Ok(is_for_good.then(|| answer.into()))
     }
 
-    /// The outcome of a submission that cannot change the log any more: it is in the log already, or a commit has overtaken it and it is
-    /// refused for that. Any copy of the shard may give this answer.
+    /// The outcome of a submission that cannot change the log any more: it is in the log already, or it is for an epoch that
+    /// has ended. Any copy of the shard may give this answer.
     pub(crate) fn settled(
         &self,
         submission: &GroupSubmission,
@@ -156,16 +156,16 @@ impl ShardReader {
     ) -> Result<Option<Outcome>, StorageError> {
         let head = self.head(&submission.group_id)?.filter(|head| head.seq >= submission.after_void);
         let Some(head) = head else { return Ok(None) };
-        let is_overtaken = submission.epoch < head.epoch;
         let content = submission.content.as_ref().and_then(|of| of.content.as_ref());
-        if !is_overtaken && matches!(content, Some(log::content::Content::Commit(_))) {
+        if submission.epoch >= head.epoch && matches!(content, Some(log::content::Content::Commit(_))) {
             return Ok(None);
         }
         let origin = Origin { index: 0, at_ms, wanted: true };
         let (answer, is_new) = groups::submit(&mut Batch::new(&self.state)?, submission.clone(), origin)?;
         let is_settled = match &answer {
             Answer::Accepted(_) | Answer::OnSide(_) | Answer::Superseded(_) => !is_new,
-            Answer::Refused(_) => is_overtaken,
+            // Other refusals can change, as when a branch is reported, and this copy may be behind.
+            Answer::Refused(refused) => refused.reason() == log::Reason::EpochTooOld,
             _ => false,
         };
         Ok(is_settled.then(|| answer.into()))
