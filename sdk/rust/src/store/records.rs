@@ -510,9 +510,9 @@ impl GroupRecord {
         self.has_dropped_state && self.unconfirmed && self.status == Status::Joining
     }
 
-    /// The status for the user. A client that has a leaf is a member, also while it holds no state for that leaf.
+    /// The status for the user. The leaf of a dormant invitation is still in the group.
     pub(crate) fn shown_status(&self) -> Status {
-        if self.is_dormant() || self.moves_to_new_leaf() { Status::Active } else { self.status.clone() }
+        if self.is_dormant() { Status::Active } else { self.status.clone() }
     }
 
     /// Whether this client's stay in the group is over, so that only a new invitation or join begins another.

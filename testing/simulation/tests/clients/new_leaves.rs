@@ -1,4 +1,4 @@
-//! A commit can replace a member's leaf, as after a restore. Between that commit and its Welcome, the member is still a member.
+//! A commit can replace a member's leaf, as after a restore. Between that commit and its Welcome, the member can still write.
 
 use std::time::Duration;
 
@@ -47,7 +47,8 @@ fn a_member_writes_while_its_leaf_is_replaced() {
             assert!(timeout(Duration::from_secs(1), bobs.sync()).await.is_err(), "{case}");
             transport.faults().stream_delay = Duration::ZERO;
             transport.faults().far.hides_welcomes = then == Then::IsOut;
-            assert_eq!(bobs.state().unwrap().status, GroupStatus::Member, "{case}");
+            // Until the Welcome is read, the new leaf may be that of another device with the same name.
+            assert_eq!(bobs.state().unwrap().status, GroupStatus::Removed, "{case}");
 
             if then == Then::Sends {
                 bobs.send("hello").await.unwrap();
