@@ -3,7 +3,8 @@
 //! [`machine`] gives them threads that take turns, clocks and disks, [`wire`] a network. [`world`] starts and ends them, [`plan`] draws what
 //! goes wrong, [`cases`] has trouble that is written out, and [`rules`] watches what must always hold. [`people`] talk over real clients,
 //! [`dishonest`] cheats, [`policies`] takes turns, and [`story`] is a run from its beginning to the check of everything that clients were told. A [`voyage`] is a run
-//! with sites on thin lines, and [`regions`] one with several cells. Nothing in a node, a gateway or a client knows that it is simulated.
+//! with sites on thin lines, [`merges`] one in which members and roles change across partitions, and [`regions`] one with several cells.
+//! Nothing in a node, a gateway or a client knows that it is simulated.
 
 // The future that starts a node is nested too deeply for the default.
 #![recursion_limit = "256"]
@@ -12,6 +13,7 @@
 pub mod cases;
 pub mod dishonest;
 pub mod machine;
+pub mod merges;
 pub mod people;
 pub mod plan;
 pub mod policies;

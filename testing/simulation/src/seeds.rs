@@ -16,6 +16,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity}
 use simulation::{
     cases::Case,
     machine::{self, Syncs},
+    merges,
     story::{self, Story},
     voyage::Kind,
 };
@@ -70,6 +71,12 @@ pub(crate) struct Args {
     /// Run clusters that grow to three regions, are cut apart, and lose a cell.
     #[arg(long, conflicts_with_all = ["case", "lying_disks", "voyage", "without"])]
     regions: bool,
+    /// Run histories in which members, roles and devices change at sites that are cut off, with and without a key rotation elsewhere.
+    #[arg(long, conflicts_with_all = ["case", "lying_disks", "voyage", "regions"])]
+    merges: bool,
+    /// Print a seed that fails as it is, without looking for the faults that it needs.
+    #[arg(long, conflicts_with = "seed")]
+    no_shrink: bool,
 }
 
 impl Args {
@@ -79,7 +86,8 @@ impl Args {
         let case = case.map(|case| format!("--case={}", case.get_name()));
         let voyage = self.voyage.and_then(|kind| kind.to_possible_value());
         let voyage = voyage.map(|kind| format!("--voyage={}", kind.get_name()));
-        let switches = [(self.lying_disks, "--lying-disks"), (self.regions, "--regions")];
+        let switches =
+            [(self.lying_disks, "--lying-disks"), (self.regions, "--regions"), (self.merges, "--merges")];
         let switches = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag.into());
         case.into_iter().chain(voyage).chain(switches).collect()
     }
@@ -99,6 +107,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
                 case: args.case,
                 voyage: args.voyage,
                 has_regions: args.regions,
+                has_merges: args.merges,
             })
         }
         Some(seed) => match attempt(&args, seed, &args.without.iter().copied().collect()) {
@@ -168,7 +177,7 @@ fn many(args: &Args) -> ExitCode {
                             failed.fetch_add(1, Ordering::Relaxed);
                             println!(
                                 "{}",
-                                if args.first || args.case.is_some() || args.regions {
+                                if args.first || args.no_shrink || args.case.is_some() || args.regions {
                                     failure(args, seed, "", &why)
                                 } else {
                                     shrunk(args, seed, why)
@@ -261,7 +270,8 @@ fn attempt(args: &Args, seed: u64, without: &BTreeSet<usize>) -> Result<String, 
 fn shrunk(args: &Args, seed: u64, mut why: String) -> String {
     println!("seed {seed} fails: looking for the faults that it needs");
     let mut without = BTreeSet::new();
-    for number in 0..story::faults(seed, args.voyage) {
+    let faults = if args.merges { merges::steps(seed) } else { story::faults(seed, args.voyage) };
+    for number in 0..faults {
         without.insert(number);
         match attempt(args, seed, &without) {
             Ok(_) => _ = without.remove(&number),

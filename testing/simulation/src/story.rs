@@ -18,6 +18,7 @@ use tokio::{runtime::Builder, task::JoinSet};
 use crate::{
     cases::Case,
     machine::{self, Host, Syncs},
+    merges,
     people::People,
     plan::{self, Fault, Planned},
     policies::Policies,
@@ -58,6 +59,8 @@ pub struct Story {
     pub voyage: Option<Kind>,
     /// Or it is the story with regions.
     pub has_regions: bool,
+    /// Or it is a history of members and roles across partitions.
+    pub has_merges: bool,
 }
 
 /// What a run consists of, beside its load.
@@ -124,6 +127,7 @@ pub fn run(story: Story) -> anyhow::Result<String> {
         Builder::new_current_thread().enable_all().build()?.block_on(async {
             Ok(match story.voyage {
                 Some(kind) => Box::pin(voyage::run(story.seed, kind, &story.without)).await?.to_string(),
+                None if story.has_merges => Box::pin(merges::run(story.seed, &story.without)).await?,
                 None if story.has_regions => Box::pin(regions::run(story.seed)).await?.to_string(),
                 None if story.case == Some(Case::SlowLinks) => Box::pin(slow_links::run(story.seed)).await?,
                 None if story.case == Some(Case::SlowVoters) => {

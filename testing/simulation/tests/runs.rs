@@ -33,6 +33,13 @@ fn the_fixed_seeds_with_regions_keep_every_invariant() {
 }
 
 #[test]
+fn the_fixed_histories_of_members_and_roles_keep_every_invariant() {
+    for seed in ["11", "15"] {
+        keeps_every_invariant(&["--merges", "--seed", seed]);
+    }
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run_and_another_seed_another() {
     let first = told("1");
     assert_eq!(told("1"), first);

@@ -1,0 +1,327 @@
+//! What the acknowledged calls of a history allow a group to be. It never sees the log, and it does not know in which order sites report.
+//!
+//! Each question is therefore answered with the set of values that some order could give. Where nothing is contested, that is one value.
+
+use std::collections::BTreeSet;
+
+use group_log::roles::Role;
+
+use super::cast::{ANN, Cast, DeviceId, Person, Place};
+
+/// A set of decisions, one bit for each. Bit 0 is the creation of the group.
+type Set = u128;
+
+/// The most decisions that a history can have.
+pub(super) const MAX_DECISIONS: usize = Set::BITS as usize;
+
+/// What a call asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    Invite(Person),
+    Remove(Person),
+    Leave,
+    SetRole(Person, Role),
+    /// Whether members may invite, remove and rename.
+    SetRights(bool),
+    Rename(usize),
+    SignIn,
+    SignOut,
+    Revoke(DeviceId),
+}
+
+/// Something that a decision sets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Register {
+    Presence(Person),
+    Role(Person),
+    Device(DeviceId),
+    Rights,
+    Name,
+}
+
+/// The values of each register are listed from the most restrictive one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Value {
+    Out,
+    In,
+    Banned,
+    Member,
+    Admin,
+    NotYet,
+    Revoked,
+    SignedOut,
+    Allowed,
+    AdminsOnly,
+    Everybody,
+    Named(usize),
+}
+
+/// The decisions that a gateway has. After a contact that has ended early, the test cannot tell which have crossed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Knowledge {
+    sure: Set,
+    /// Includes `sure`.
+    maybe: Set,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Decision {
+    pub(super) author: DeviceId,
+    pub(super) change: Change,
+    /// The first of them is the point of the call.
+    pub(super) writes: Vec<(Register, Value)>,
+    knew: Knowledge,
+    /// It was acknowledged, and the group was not yet as it asked. Other calls may or may not have an effect.
+    is_made: bool,
+    /// A gateway with a quorum has accepted it.
+    is_final: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Ledger {
+    owners: Vec<Person>,
+    decisions: Vec<Decision>,
+    /// What the cluster knows, and with it every gateway that is connected.
+    cluster: Knowledge,
+    /// By place, for those that are cut off.
+    cut_off: [Option<Knowledge>; Place::ALL.len()],
+    /// Calls without an answer. Their clients go on trying, so they can take effect anywhere at any time.
+    unanswered: Set,
+}
+
+/// The group as it can be for somebody who has all of `knows.sure`, and any part of `knows.maybe`.
+pub(super) struct View<'l> {
+    ledger: &'l Ledger,
+    knows: Knowledge,
+    /// Decisions that count in every order.
+    certain: Set,
+}
+
+fn bit(index: usize) -> Set {
+    1 << index
+}
+
+fn has(set: Set, index: usize) -> bool {
+    set & bit(index) != 0
+}
+
+impl Decision {
+    fn value(&self, register: Register) -> Option<Value> {
+        self.writes.iter().find(|(written, _)| *written == register).map(|(_, value)| *value)
+    }
+}
+
+impl Ledger {
+    pub(super) fn new(cast: &Cast) -> Self {
+        let rights =
+            if cast.members_have_rights == Some(false) { Value::AdminsOnly } else { Value::Everybody };
+        let mut writes = vec![(Register::Name, Value::Named(0)), (Register::Rights, rights)];
+        for person in Person::all() {
+            let presence = if cast.members.contains(&person) { Value::In } else { Value::Out };
+            let role = if cast.admins.contains(&person) { Value::Admin } else { Value::Member };
+            writes.extend([(Register::Presence(person), presence), (Register::Role(person), role)]);
+        }
+        for device in cast.devices() {
+            let value = if cast.home(device).is_some() { Value::Allowed } else { Value::NotYet };
+            writes.push((Register::Device(device), value));
+        }
+        let knew = Knowledge { sure: 0, maybe: 0 };
+        let creation =
+            Decision { author: ANN, change: Change::Rename(0), writes, knew, is_made: true, is_final: true };
+        Self {
+            owners: cast.devices().map(|device| cast.owner(device)).collect(),
+            decisions: vec![creation],
+            cluster: Knowledge { sure: 1, maybe: 1 },
+            cut_off: Default::default(),
+            unanswered: 0,
+        }
+    }
+
+    pub(super) fn is_cut_off(&self, place: Place) -> bool {
+        self.cut_off[place as usize].is_some()
+    }
+
+    pub(super) fn knowledge(&self, place: Place) -> Knowledge {
+        let Knowledge { sure, maybe } = self.cut_off[place as usize].unwrap_or(self.cluster);
+        Knowledge { sure, maybe: maybe | self.unanswered }
+    }
+
+    fn knowledge_mut(&mut self, place: Place) -> &mut Knowledge {
+        self.cut_off[place as usize].as_mut().unwrap_or(&mut self.cluster)
+    }
+
+    pub(super) fn cut(&mut self, place: Place) {
+        self.cut_off[place as usize].get_or_insert(self.cluster);
+    }
+
+    pub(super) fn heal(&mut self, place: Place) {
+        if let Some(Knowledge { sure, maybe }) = self.cut_off[place as usize].take() {
+            self.cluster.sure |= sure;
+            self.cluster.maybe |= maybe;
+        }
+    }
+
+    /// Any part of what one place knows may have reached the other.
+    pub(super) fn leak(&mut self, from: Place, to: Place) {
+        self.knowledge_mut(to).maybe |= self.knowledge(from).maybe;
+    }
+
+    /// Notes a call that was not refused.
+    pub(super) fn record(&mut self, author: DeviceId, place: Place, change: Change, is_acknowledged: bool) {
+        let (index, writes, mut knew) =
+            (self.decisions.len(), self.writes(author, change), self.knowledge(place));
+        let (register, value) = writes[0];
+        let is_made = is_acknowledged && !self.at(place).values(register).contains(&value);
+        if is_acknowledged {
+            let here = self.knowledge_mut(place);
+            here.sure |= bit(index);
+            here.maybe |= bit(index);
+        } else {
+            self.unanswered |= bit(index);
+            knew.maybe = !bit(index);
+        }
+        self.decisions.push(Decision {
+            author,
+            change,
+            writes,
+            knew,
+            is_made,
+            is_final: !self.is_cut_off(place),
+        });
+    }
+
+    pub(super) fn writes(&self, author: DeviceId, change: Change) -> Vec<(Register, Value)> {
+        let out =
+            |person| vec![(Register::Presence(person), Value::Out), (Register::Role(person), Value::Member)];
+        match change {
+            Change::Invite(person) => vec![(Register::Presence(person), Value::In)],
+            Change::Remove(person) => out(person),
+            Change::Leave => out(self.owners[author.0]),
+            Change::SetRole(person, Role::Banned) => {
+                vec![(Register::Role(person), Value::Banned), (Register::Presence(person), Value::Out)]
+            }
+            Change::SetRole(person, Role::Admin) => vec![(Register::Role(person), Value::Admin)],
+            Change::SetRole(person, _) => vec![(Register::Role(person), Value::Member)],
+            Change::SetRights(true) => vec![(Register::Rights, Value::Everybody)],
+            Change::SetRights(false) => vec![(Register::Rights, Value::AdminsOnly)],
+            Change::Rename(number) => vec![(Register::Name, Value::Named(number))],
+            Change::SignIn => vec![(Register::Device(author), Value::Allowed)],
+            Change::SignOut => vec![(Register::Device(author), Value::SignedOut)],
+            Change::Revoke(device) => vec![(Register::Device(device), Value::Revoked)],
+        }
+    }
+
+    /// The group as a place has it now.
+    pub(super) fn at(&self, place: Place) -> View<'_> {
+        let knows = self.knowledge(place);
+        View { ledger: self, knows, certain: self.certain(knows.maybe) }
+    }
+
+    /// The group as somebody had it who knew this, without the decisions that may have been voided since.
+    pub(super) fn in_hindsight(&self, knows: Knowledge) -> View<'_> {
+        View { ledger: self, knows, certain: self.certain(Set::MAX) }
+    }
+
+    /// Everything that the group has been, anywhere, since somebody knew this.
+    pub(super) fn ever_since(&self, knows: Knowledge) -> View<'_> {
+        self.in_hindsight(Knowledge { maybe: Set::MAX, ..knows })
+    }
+
+    /// Whether each decision was made in full knowledge of the earlier ones.
+    pub(super) fn is_sequential(&self) -> bool {
+        self.unanswered == 0
+            && self.among(Set::MAX).all(|(index, decision)| decision.knew.sure == bit(index) - 1)
+    }
+
+    /// Decisions that were made, and that no other has replaced knowingly. Each has to hold, or to be reported.
+    pub(super) fn unreplaced(&self) -> impl Iterator<Item = &Decision> {
+        let stands = |(index, decision): &(usize, &Decision)| {
+            decision.is_made && !self.may_be_replaced(*index, decision.writes[0].0, Set::MAX)
+        };
+        self.among(!1).filter(stands).map(|(_, decision)| decision)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.decisions.len() - 1
+    }
+
+    fn among(&self, set: Set) -> impl Iterator<Item = (usize, &Decision)> + Clone {
+        self.decisions.iter().enumerate().filter(move |(index, _)| has(set, *index))
+    }
+
+    fn may_be_replaced(&self, index: usize, register: Register, by: Set) -> bool {
+        self.among(by).any(|(_, other)| other.value(register).is_some() && has(other.knew.maybe, index))
+    }
+
+    /// The decisions whose authors have the permission in every order of `scope` that keeps what each of them knew.
+    fn certain(&self, scope: Set) -> Set {
+        self.among(scope).filter(|(_, decision)| decision.is_made).fold(0, |certain, (index, decision)| {
+            let later = self.among(scope).filter(|(_, other)| has(other.knew.sure, index));
+            let maybe = later.fold(scope & !bit(index), |maybe, (later, _)| maybe & !bit(later));
+            let before = View { ledger: self, knows: Knowledge { sure: decision.knew.sure, maybe }, certain };
+            let counts = decision.is_final || before.permits(decision.author, decision.change) == Some(true);
+            certain | Set::from(counts) << index
+        })
+    }
+}
+
+impl View<'_> {
+    /// A decision replaces the values that it has seen. Of those that remain, the most restrictive holds, or any name.
+    pub(super) fn values(&self, register: Register) -> BTreeSet<Value> {
+        let Self { ledger, knows, certain } = *self;
+        let writers = |set| {
+            ledger
+                .among(set)
+                .filter_map(move |(index, decision)| Some((index, decision, decision.value(register)?)))
+        };
+        let is_ruled_out = |index: usize, value: Value| {
+            writers(knows.sure & certain).any(|(other, decision, other_value)| {
+                let prevails = register != Register::Name && other_value < value;
+                has(decision.knew.sure, index)
+                    || prevails && !ledger.may_be_replaced(other, register, knows.maybe)
+            })
+        };
+        let possible = writers(knows.maybe).filter(|(index, _, value)| !is_ruled_out(*index, *value));
+        possible.map(|(_, _, value)| value).collect()
+    }
+
+    /// Whether a register has this value, or `None` if that depends on the order.
+    pub(super) fn is(&self, register: Register, value: Value) -> Option<bool> {
+        let values = self.values(register);
+        if values.contains(&value) { (values.len() == 1).then_some(true) } else { Some(false) }
+    }
+
+    /// Whether a device may make a change, or `None` if that depends on the order.
+    pub(super) fn permits(&self, author: DeviceId, change: Change) -> Option<bool> {
+        let person = self.ledger.owners[author.0];
+        let has_role = |person, role| self.is(Register::Role(person), role);
+        let is_in = |person| self.is(Register::Presence(person), Value::In);
+        let (is_admin, members_may) =
+            (has_role(person, Value::Admin), self.is(Register::Rights, Value::Everybody));
+        let has_right = match change {
+            Change::SignIn | Change::SignOut | Change::Revoke(_) => return Some(true),
+            Change::Leave => Some(true),
+            Change::Rename(_) => or(is_admin, members_may),
+            Change::Invite(other) => and(or(is_admin, members_may), not(has_role(other, Value::Banned))),
+            Change::Remove(other) => or(is_admin, and(members_may, not(has_role(other, Value::Admin)))),
+            Change::SetRole(other, Role::Admin) => and(is_admin, is_in(other)),
+            Change::SetRole(..) | Change::SetRights(_) => is_admin,
+        };
+        // A device whose sign-in got no answer may have joined all the same.
+        let is_trusted =
+            self.values(Register::Device(author)).is_disjoint(&[Value::Revoked, Value::SignedOut].into());
+        and(and(is_in(person), is_trusted.then_some(true)), has_right)
+    }
+}
+
+fn not(a: Option<bool>) -> Option<bool> {
+    a.map(|a| !a)
+}
+
+fn and(a: Option<bool>, b: Option<bool>) -> Option<bool> {
+    if a == Some(false) || b == Some(false) { Some(false) } else { a.and(b) }
+}
+
+fn or(a: Option<bool>, b: Option<bool>) -> Option<bool> {
+    not(and(not(a), not(b)))
+}
