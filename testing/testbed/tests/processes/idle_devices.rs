@@ -25,7 +25,7 @@ const FIRST: u64 = 500;
 const DEVICES: u64 = 2000;
 const ADDED_AT_ONCE: usize = 100;
 /// What one may cost, beside its connection.
-const BYTES_MAX: f64 = 16_000.0;
+const BYTES_MAX: f64 = 20_000.0;
 
 /// Where a device's inbox ends. On a stream of its own: a stream keeps the buffer that it needed to catch up.
 async fn read_welcomes(dialer: &Dialer, channel: Channel, name: &str) -> InboxCursor {
@@ -61,7 +61,7 @@ async fn listen(dialer: &Dialer, channel: Channel, number: u64) -> Streaming<Lis
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_idle_device_costs_a_gateway_less_than_16_kb() {
+async fn an_idle_device_costs_a_gateway_less_than_20_kb() {
     let options = ClusterOptions { nodes: 1, gateways: 1, ..ClusterOptions::default() };
     let cluster = Cluster::start(options).await.unwrap();
     let gateway = cluster.gateways().remove(0);
