@@ -175,7 +175,7 @@ class WithTokens(Members):
 
     async def test_a_state_from_a_backup_is_understood(self):
         await self.kill()
-        backup = shutil.copytree(self.folder, new_folder() / "backup")
+        backup = shutil.copytree(self.folder, new_folder() / "backup", ignore=shutil.ignore_patterns("*.lock-*"))
         await self.start()
         await self.all_answer("after the backup")
         await self.all_answer("renew")
