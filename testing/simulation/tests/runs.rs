@@ -162,6 +162,11 @@ fn what_a_site_accepts_on_a_voyage_is_read_once_and_in_one_order() {
 }
 
 #[test]
+fn late_messages_are_sent_again_over_a_line_with_a_long_round_trip() {
+    arrives("any", "64171293");
+}
+
+#[test]
 fn a_site_goes_on_with_a_group_that_was_quiet_for_days() {
     arrives("quiet", "1");
 }

@@ -244,6 +244,18 @@ impl Voyage {
         (!unread.is_empty()).then(|| format!("{} has not read {unread:?}", NAMES[ANN]))
     }
 
+    /// Messages of members that have not arrived ashore after an eviction. A resend has the place of its original, so no client shows
+    /// that it is still in a site's backlog.
+    pub(super) fn unresent(&self) -> Option<String> {
+        let ann = self.members[ANN].client().filter(|_| self.plan.kind.evicts())?;
+        let members = ann.group(&self.group).map(|view| view.members).unwrap_or_default();
+        let (read, record) = (numbers(&history(&ann, &self.group).unwrap_or_default()), self.record.lock());
+        let is_due = |number: &usize| members.contains(&record.conversation.said[*number].sender);
+        let unread: Vec<_> =
+            (0..record.messages.len()).filter(|number| is_due(number) && !read.contains(number)).collect();
+        (!unread.is_empty()).then(|| format!("{} has not read {unread:?}", NAMES[ANN]))
+    }
+
     /// `None` if the running members are in one state, have nothing left to do, and keep no other state.
     pub(super) fn unsettled(&self) -> Option<String> {
         let clients = self.clients();

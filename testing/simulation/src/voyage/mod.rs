@@ -239,7 +239,7 @@ impl Voyage {
         for member in SLEEPERS {
             self.open(member).await?;
         }
-        self.until("all members to agree", || self.unsettled()).await
+        self.until("all members to agree", || self.unsettled().or_else(|| self.unresent())).await
     }
 
     async fn happen(self: &Arc<Self>, planned: Planned) -> anyhow::Result<()> {

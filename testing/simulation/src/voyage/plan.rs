@@ -288,7 +288,9 @@ impl Plan {
             let how = if rng.random() { End::Killed } else { End::PowerLost };
             Incident::EndGateway(gateway(rng), how, seconds(rng, 0..5))
         });
-        some(1, always(), &|rng| Incident::KillNode(rng.random_range(1..=self.nodes), seconds(rng, 0..5)));
+        // A lease does not run while the cluster has no leader, so none may be missing in the days in which one has to end.
+        let before_days = if self.kind == Kind::Lease { 0..15 } else { always() };
+        some(1, before_days, &|rng| Incident::KillNode(rng.random_range(1..=self.nodes), seconds(rng, 0..5)));
         some(1, always(), &|rng| Incident::WrongClock(gateway(rng), rng.random_range(-3..=3)));
         if !self.kind.evicts() {
             some(2, 10..50, &|rng| Incident::Days(rng.random_range(1..LEASE_DAYS / 2), EVICT_HOURS + 1));
