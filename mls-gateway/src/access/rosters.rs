@@ -337,11 +337,7 @@ impl Rosters {
     /// Reads what one node knows, which is also answered without a quorum.
     async fn refresh(&self, group_id: &GroupId) -> Result<(), GatewayError> {
         metrics::roster_read("shown");
-        match self.read(group_id, None, false).await {
-            // A node that lags may not know the group yet.
-            Ok(_) | Err(GatewayError::GroupNotFound) => Ok(()),
-            Err(error) => Err(error),
-        }
+        self.read(group_id, None, false).await.map(drop)
     }
 
     async fn read(

@@ -145,11 +145,9 @@ impl Reader {
         group_id: &GroupId,
         request: pb::GetHeadRequest,
     ) -> Result<pb::GetHeadResponse, GatewayError> {
-        let route = self.locator.route(group_id, request.linearizable).await?;
-        let answer: pb::GetHeadResponse = self
-            .pool
-            .ask(route, request, |mut client, request| async move { client.get_head(request).await })
-            .await?;
+        let with = |linearizable| pb::GetHeadRequest { linearizable, ..request.clone() };
+        let call = |mut client: NodeClient, request| async move { client.get_head(request).await };
+        let answer: pb::GetHeadResponse = self.read_group(group_id, request.linearizable, with, call).await?;
         self.takes_attachments.fetch_or(answer.takes_attachments, Ordering::Relaxed);
         Ok(answer)
     }
@@ -173,10 +171,48 @@ impl Reader {
         group_id: &GroupId,
         request: pb::ReadEntriesRequest,
     ) -> Result<pb::ReadEntriesResponse, GatewayError> {
-        let route = self.locator.route(group_id, request.linearizable).await?;
-        self.pool
-            .ask(route, request, |mut client, request| async move { client.read_entries(request).await })
-            .await
+        let with = |linearizable| pb::ReadEntriesRequest { linearizable, ..request.clone() };
+        let call = |mut client: NodeClient, request| async move { client.read_entries(request).await };
+        self.read_group(group_id, request.linearizable, with, call).await
+    }
+
+    /// Only a linearizable read says that there is no such group. A node that lags may not know a new group, and one that is still copying
+    /// the log may not know any.
+    async fn read_group<Q: Clone, A, F>(
+        &self,
+        group_id: &GroupId,
+        mut linearizable: bool,
+        request: impl Fn(bool) -> Q,
+        call: impl Fn(NodeClient, Q) -> F,
+    ) -> Result<A, GatewayError>
+    where
+        F: Future<Output = Result<Response<A>, Status>>,
+    {
+        loop {
+            let route = self.locator.route(group_id, linearizable).await?;
+            match self.pool.ask(route, request(linearizable), &call).await {
+                Err(GatewayError::GroupNotFound) if !linearizable => linearizable = true,
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Reads what an earlier answer has named. Such a read cannot be linearizable, so it never says that there is no such group.
+    async fn read_named<Q: Clone, A, F>(
+        &self,
+        group_id: &GroupId,
+        request: Q,
+        call: impl Fn(NodeClient, Q) -> F,
+    ) -> Result<A, GatewayError>
+    where
+        F: Future<Output = Result<Response<A>, Status>>,
+    {
+        match self.pool.ask(self.locator.route(group_id, false).await?, request, call).await {
+            Err(GatewayError::GroupNotFound) => {
+                Err(GatewayError::Unreachable("a node that lags does not know the group yet".into()))
+            }
+            answer => answer,
+        }
     }
 
     /// Handshakes after the entry `after`. A node that has none of them may lag, so then the quorum is asked.
@@ -197,7 +233,7 @@ impl Reader {
         let mut page = read(linearizable).await;
         let lags = match &page {
             Ok(page) => page.entries.is_empty(),
-            Err(error) => matches!(error.reason(), Reason::CursorAhead | Reason::GroupNotFound),
+            Err(error) => error.reason() == Reason::CursorAhead,
         };
         if lags && !linearizable {
             page = read(true).await;
@@ -221,9 +257,7 @@ impl Reader {
             let call =
                 |mut client: NodeClient, request| async move { client.read_branch_entries(request).await };
             let before = wanted.len();
-            for entry in
-                self.pool.ask(self.locator.route(group_id, false).await?, request, call).await?.entries
-            {
+            for entry in self.read_named(group_id, request, call).await?.entries {
                 let id = fork::BranchEntry::try_from(entry.clone()).map_err(GatewayError::bad_wire)?.id();
                 if wanted.remove(&id) {
                     found.push(entry);
@@ -253,13 +287,12 @@ impl Reader {
                 answer => answer,
             }
         };
-        self.pool
-            .ask(
-                self.locator.route(group_id, false).await?,
-                pb::ReadPrunedEntriesRequest { group_id: group_id.to_bytes(), after_seq },
-                call,
-            )
-            .await
+        self.read_named(
+            group_id,
+            pb::ReadPrunedEntriesRequest { group_id: group_id.to_bytes(), after_seq },
+            call,
+        )
+        .await
     }
 
     /// How many KeyPackages of a client are left.

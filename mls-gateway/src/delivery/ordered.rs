@@ -435,9 +435,8 @@ impl Ordered {
         if linearizable {
             delivery.available(&self.id).await?;
         }
-        let read =
-            |linearizable| delivery.cluster.reader.roster(&self.id, pb::RosterQuery::default(), linearizable);
-        let answer = confirmed(linearizable, read).await?;
+        let answer =
+            delivery.cluster.reader.roster(&self.id, pb::RosterQuery::default(), linearizable).await?;
         Ok((answer.head.ok_or(GatewayError::Protocol("a head is missing"))?, answer.creator))
     }
 
@@ -453,10 +452,11 @@ impl Ordered {
         max: u32,
         linearizable: bool,
     ) -> Result<ReadEntriesResponse, GatewayError> {
-        let read = |linearizable| {
-            delivery.cluster.reader.page(&self.id, CanonicalCursor::new(seq, chain), max, linearizable)
-        };
-        let pb::ReadEntriesResponse { entries, head } = confirmed(linearizable, read).await?;
+        let pb::ReadEntriesResponse { entries, head } = delivery
+            .cluster
+            .reader
+            .page(&self.id, CanonicalCursor::new(seq, chain), max, linearizable)
+            .await?;
         if head.as_ref().is_some_and(|head| head.kind() == GroupKind::Demls) {
             return Err(GatewayError::NoStorage);
         }
@@ -482,16 +482,5 @@ fn for_client(decided: Decided) -> Result<Outcome, GatewayError> {
         Final::Accepted(accepted) => Ok(Outcome::Accepted(accepted)),
         Final::Superseded(superseded) => Ok(Outcome::Superseded(superseded)),
         _ => Err(GatewayError::Protocol("an outcome that does not match the command")),
-    }
-}
-
-/// Reads, and confirms that there is no such group: a node that lags may not know a new one yet.
-async fn confirmed<T, F: Future<Output = Result<T, GatewayError>>>(
-    linearizable: bool,
-    read: impl Fn(bool) -> F,
-) -> Result<T, GatewayError> {
-    match read(linearizable).await {
-        Err(GatewayError::GroupNotFound) if !linearizable => read(true).await,
-        answer => answer,
     }
 }

@@ -211,13 +211,7 @@ impl Registry {
         if let Some(kind) = self.kinds.lock().get(id) {
             return Ok(*kind);
         }
-        let reader = &self.paths.cluster.reader;
-        let head = match reader.head(id, false, false).await {
-            // A node that lags may not know a new group yet.
-            Err(GatewayError::GroupNotFound) => reader.head(id, true, false).await?,
-            other => other?,
-        };
-        let kind = head.head.kind();
+        let kind = self.paths.cluster.reader.head(id, false, false).await?.head.kind();
         self.kinds.lock().put(id.clone(), kind);
         Ok(kind)
     }

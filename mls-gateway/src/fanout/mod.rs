@@ -90,12 +90,7 @@ impl Fanout {
         if let Some(handle) = self.running(group_id) {
             return Ok(handle);
         }
-        let head = self.cluster.reader.head(group_id, false, false).await;
-        let head = match head {
-            // A node that lags may not know a new group yet.
-            Err(GatewayError::GroupNotFound) => self.cluster.reader.head(group_id, true, false).await?,
-            other => other?,
-        };
+        let head = self.cluster.reader.head(group_id, false, false).await?;
         self.begin(group_id, self.cluster.locator.shard(group_id).await?, head.head)?;
         // The sweep waits for a feed to be idle for a while, so it is still there.
         self.running(group_id).ok_or(GatewayError::Stopping)

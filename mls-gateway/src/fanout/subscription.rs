@@ -178,7 +178,7 @@ impl Subscription {
         // A node that lags may not have what another has delivered already.
         let lacking = match &page {
             Ok(page) => page.entries.is_empty(),
-            Err(error) => matches!(error.reason(), Reason::GroupNotFound | Reason::CursorAhead),
+            Err(error) => error.reason() == Reason::CursorAhead,
         };
         if lacking {
             page = self.cluster.reader.page(&self.group_id, cursor(), BEHIND_PAGE, true).await;

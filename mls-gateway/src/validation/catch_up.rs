@@ -12,7 +12,6 @@ use group_log::{
 use super::{Known, Position, Validator, load};
 use crate::{
     attachments::Basis,
-    cluster::HeadAnswer,
     error::GatewayError,
     limits::{CATCH_UP_ENTRIES_MAX, CATCH_UP_PAGE, LOOK_BACK_BYTES_MAX, LOOK_BACK_ENTRIES_MAX},
     mls::{PublicState, Step, is_self_remove},
@@ -20,21 +19,6 @@ use crate::{
 };
 
 impl Validator {
-    /// A node that lags may not know a new group yet.
-    pub(super) async fn head(
-        &self,
-        group_id: &GroupId,
-        linearizable: bool,
-        with_group_info: bool,
-    ) -> Result<HeadAnswer, GatewayError> {
-        match self.log.head(group_id, linearizable, with_group_info).await {
-            Err(GatewayError::GroupNotFound) if !linearizable => {
-                self.log.head(group_id, true, with_group_info).await
-            }
-            answer => answer,
-        }
-    }
-
     /// Follows the log to its end, or starts over if that is cheaper.
     pub(super) async fn catch_up(
         &self,
@@ -45,7 +29,7 @@ impl Validator {
         let Some(from) = known.position.as_ref().map(|p| p.seq) else {
             return self.rebuild(known, group_id, linearizable).await;
         };
-        let head = self.head(group_id, linearizable, false).await?.head;
+        let head = self.log.head(group_id, linearizable, false).await?.head;
         if head.seq.saturating_sub(from) > CATCH_UP_ENTRIES_MAX {
             return self.rebuild(known, group_id, true).await;
         }
@@ -112,7 +96,7 @@ impl Validator {
         group_id: &GroupId,
         linearizable: bool,
     ) -> Result<(), GatewayError> {
-        let answer = self.head(group_id, linearizable, true).await?;
+        let answer = self.log.head(group_id, linearizable, true).await?;
         known.generation += 1;
         known.position = None;
         let (seq, epoch) = (answer.head.seq, answer.head.epoch);

@@ -70,7 +70,7 @@ impl Validator {
         linearizable: bool,
         before: Option<(u64, &BTreeSet<ClientId>)>,
     ) -> Result<Members, GatewayError> {
-        let answer = self.head(group_id, linearizable, true).await?;
+        let answer = self.log.head(group_id, linearizable, true).await?;
         let (epoch, seq) = (answer.head.epoch, answer.head.seq);
         let (mut after, mut members) = match members_in(&answer.group_info)? {
             Some(members) if answer.group_info_epoch == epoch => {

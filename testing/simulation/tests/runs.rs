@@ -28,6 +28,11 @@ fn the_fixed_seeds_keep_every_invariant() {
 }
 
 #[test]
+fn a_node_that_is_still_copying_the_log_makes_no_group_disappear() {
+    keeps_every_invariant(&["--seed", "426698047"]);
+}
+
+#[test]
 fn the_fixed_seeds_with_regions_keep_every_invariant() {
     keeps_every_invariant(&["--regions", "--seeds", "2"]);
 }
