@@ -51,7 +51,7 @@ use crate::{
     raft::{compaction, shards::StartError},
     retention, rollback,
     status::why_not_ready,
-    storage::{Storage, StorageError, StorageOptions, cell::Stage, stored_node_id},
+    storage::{Storage, StorageOptions, cell::Stage, stored_node_id},
     types::NodeId,
 };
 
@@ -328,7 +328,8 @@ impl Running {
     pub async fn failed(&self) -> String {
         loop {
             sleep_until(self.node.metronome.next(limits::FAILURE_INTERVAL)).await;
-            if let Some(error @ StorageError::NewerLevel { .. }) = self.node.storage.failure() {
+            // No shard notices it if the write was not its own, because appends are then refused before they reach Raft.
+            if let Some(error) = self.node.storage.failure() {
                 return error.to_string();
             }
             // Its shards were stopped on purpose.

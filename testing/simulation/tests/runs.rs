@@ -33,6 +33,11 @@ fn a_node_that_is_still_copying_the_log_makes_no_group_disappear() {
 }
 
 #[test]
+fn a_node_ends_after_any_write_that_has_failed() {
+    keeps_every_invariant(&["--seed", "426698658", "--without", "0,1,2,3,5"]);
+}
+
+#[test]
 fn the_fixed_seeds_with_regions_keep_every_invariant() {
     keeps_every_invariant(&["--regions", "--seeds", "2"]);
 }
