@@ -91,6 +91,18 @@ impl People {
         let agree = || Some(views()).filter(|views| views.0.len() == NAMES.len() && views.have_converged());
         let agreed = until("all members to agree", SETTLED_WITHIN, agree).await;
         let members = agreed.map_err(|error| anyhow::anyhow!("{error}: {}", views()))?.members();
+        // Members can agree while the last accepted message is still on its way to all of them.
+        let check = || self.check(&said, &members);
+        let read =
+            until("all messages to be read", SETTLED_WITHIN, || check().ok()).await.or_else(|_| check())?;
+        for running in self.running {
+            running.stop().await;
+        }
+        Ok(read)
+    }
+
+    /// Returns how many messages everybody has read.
+    fn check(&self, said: &[Said], members: &BTreeSet<Vec<u8>>) -> anyhow::Result<usize> {
         // A message that got no answer is read by everybody or by nobody.
         let mut read = BTreeSet::new();
         for client in &self.clients {
@@ -98,14 +110,15 @@ impl People {
         }
         let mut conversation = Conversation::default();
         for Said { name, text, is_sent } in said {
-            let is_due = is_sent || read.contains(text.as_bytes());
-            conversation.say(name.as_bytes(), text, if is_due { members.clone() } else { BTreeSet::new() });
+            let is_due = *is_sent || read.contains(text.as_bytes());
+            conversation.say(
+                name.as_bytes(),
+                text.clone(),
+                if is_due { members.clone() } else { BTreeSet::new() },
+            );
         }
         let verdict = conversation.check_clients(&self.clients, &self.group, Order::Causal);
         anyhow::ensure!(verdict.holds(), "{verdict}");
-        for running in self.running {
-            running.stop().await;
-        }
         Ok(read.len())
     }
 }
