@@ -181,7 +181,7 @@ impl<'h> Crew<'h> {
         has_news
     }
 
-    /// Does nothing if the device cannot do it now. `label` tells a post from all others.
+    /// Does nothing if the device cannot do it now. `label` makes the text of a post unique.
     pub(super) async fn act(&mut self, device: DeviceId, act: Act, label: &str) -> anyhow::Result<()> {
         match act {
             Act::Call(change) => self.call(device, change).await,
