@@ -9,7 +9,7 @@ import { GroupKind } from "../gen/concordat/log/v1/log_pb.js"
 import { fromHex, hex, idOf, nameOf, utf8 } from "../src/bytes.js"
 import { identify } from "../src/gateway.js"
 import { FileStore, type Group, MemoryStore, tsMls } from "../src/node.js"
-import { agree, LEGACY, open, type Person, plainApi } from "./people.js"
+import { agree, LEGACY, open, type Person, plainApi, until } from "./people.js"
 import { newFolder, openMls, type Running, startGateway } from "./programs.js"
 
 let gateway: Running
@@ -178,6 +178,41 @@ test("an invitation that failed for now does not bring back whom the group has r
     assert.deepEqual(group.members, [tom.client.id, uma.client.id, wanted.client.id])
   }
 })
+
+for (const outcome of ["succeeds", "fails"]) {
+  test(`a removal withdraws a stored invitation while a claim for it is in flight, which then ${outcome}`, async () => {
+    let claims: "down" | "held" | "up" = "up"
+    const held: (() => void)[] = []
+    const weather: Interceptor = (next) => async (request) => {
+      if (claims === "up" || !request.method.name.startsWith("ClaimKeyPackage")) return next(request)
+      if (claims === "held") {
+        await new Promise<void>((release) => held.push(release))
+        if (outcome === "succeeds") return next(request)
+      }
+      throw new ConnectError("down", Code.Unavailable)
+    }
+    const [uma, tom] = [await meet(`uma-${outcome}`, { weather, patienceMs: 100 }), await meet(`tom-${outcome}`)]
+    const [unwanted, wanted] = [await meet(`unwanted-${outcome}`), await meet(`wanted-${outcome}`)]
+    const [group, toms] = await together(uma, tom)
+    claims = "down"
+    await assert.rejects(group.invite(unwanted.client.id, wanted.client.id), { isTemporary: true })
+    claims = "held"
+    await until(
+      () => held.length > 0,
+      () => "the invitation was not retried",
+    )
+    await toms.invite(unwanted.client.id)
+    await toms.remove(unwanted.client.id)
+    await group.sync()
+    claims = "up"
+    for (const release of held) release()
+    await agree(group, (await wanted.next("joined")).group)
+    // Stored invitations are made in order, so a later one shows that none is left.
+    const last = await meet(`zoe-${outcome}`)
+    await group.invite(last.client.id)
+    assert.deepEqual(group.members, [tom.client.id, uma.client.id, wanted.client.id, last.client.id])
+  })
+}
 
 test("a store that fails for a while loses nothing", async () => {
   let isFull = false

@@ -26,6 +26,11 @@ export function defer(record: GroupRecord, wanted: Wanted, isDeferred: boolean):
   else record.deferred = create(ChangeSchema, { add: add.map((clientId) => ({ clientId })), remove, update })
 }
 
+/** Whether an invitation of this client is among the deferred changes. */
+export function isAwaited({ deferred }: GroupRecord, id: Uint8Array): boolean {
+  return deferred?.add.some(({ clientId }) => isEqual(clientId, id)) ?? false
+}
+
 /** Whether the stored change does all that is wanted. */
 export function isUnderWay({ change }: GroupRecord, { add, remove, update }: Wanted): boolean {
   const added = change?.add.map(({ clientId }) => clientId) ?? []

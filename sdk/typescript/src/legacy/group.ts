@@ -35,7 +35,7 @@ import {
   unbuild,
   wentBack,
 } from "./apply.js"
-import { build, defer, encryptNext, isUnderWay, type Wanted } from "./build.js"
+import { build, defer, encryptNext, isAwaited, isUnderWay, type Wanted } from "./build.js"
 import type { Position } from "./chain.js"
 import type { Client } from "./client.js"
 import { Lacking } from "./lacking.js"
@@ -374,10 +374,7 @@ export class Group extends Lacking implements AnyGroup {
     if (deferred && (deferred.remove.length > 0 || deferred.update)) await this.#request({ ...deferred, add: [] })
     // A removal in the log withdraws an invitation.
     if (deferred?.add.length) await this.sync()
-    for (const { clientId } of deferred?.add ?? []) {
-      const isWanted = this.#record.deferred?.add.some((invitee) => isEqual(invitee.clientId, clientId))
-      if (isWanted) await this.#request({ add: [clientId], remove: [], update: false })
-    }
+    for (const { clientId } of deferred?.add ?? []) if (isAwaited(this.#record, clientId)) await this.#retryInvitation(clientId)
     if (this.#record.outbox.length > 0) await this.#flush()
     await this.#closeIfAlone()
     if (!this.#mls?.hasCommittable) return
@@ -483,6 +480,25 @@ export class Group extends Lacking implements AnyGroup {
       if (isOpen) this.#work()
       throw cause
     }
+  }
+
+  /** The invitation stays stored until it is made or refused, so that a removal can withdraw it at any moment. */
+  async #retryInvitation(clientId: Uint8Array): Promise<void> {
+    const wanted = { add: [clientId], remove: [], update: false }
+    const settle = () =>
+      this.#edit(async ({ record }) => {
+        if (isAwaited(record, clientId)) defer(record, wanted, false)
+      })
+    try {
+      const add = await this.#client.directory.claim(wanted.add)
+      await this.#change({ kind: Kind.COMMIT, add }, ({ record }) => {
+        if (!isAwaited(record, clientId)) delete record.change
+      })
+    } catch (cause) {
+      if (!this.#isOpen(toConcordatError(cause)) || isUnderWay(this.#record, wanted)) await settle()
+      throw cause
+    }
+    await settle()
   }
 
   /** Finishes what was begun before, then makes this change. `begun` is stored together with it. */
