@@ -296,10 +296,23 @@ impl Running {
         self.stop_with_interrupt(std::future::pending::<()>()).await;
     }
 
-    /// As [`Self::stop`], but once `interrupt` completes the node no longer waits for the quorum's sake.
-    pub async fn stop_with_interrupt(mut self, interrupt: impl Future) {
-        scale::leave(&self.node).await;
-        hold::until_dispensable(&self.node, interrupt).await;
+    /// As [`Self::stop`], but once `interrupt` completes the node no longer waits for the quorum's sake. Returns why the node has
+    /// [failed](Self::failed), if it has.
+    pub async fn stop_with_interrupt(mut self, interrupt: impl Future) -> Option<String> {
+        // Boxed, because the compiler cannot lay out futures that are nested this deeply.
+        let serve_while_needed = Box::pin(async {
+            scale::leave(&self.node).await;
+            hold::until_dispensable(&self.node, interrupt).await;
+        });
+        let failure = tokio::select! {
+            biased;
+            // A failed node helps no quorum, and only its restart changes that.
+            failure = self.failed() => {
+                tracing::warn!("stopping without waiting for the other nodes: {failure}");
+                Some(failure)
+            }
+            () = serve_while_needed => None,
+        };
         self.node.drain.cancel();
         self.readiness.part("raft").set_not_ready("stopping");
         if timeout(limits::SHUTDOWN_TIMEOUT, hand_over_all(&self.node)).await.is_err() {
@@ -312,6 +325,7 @@ impl Running {
             tracing::warn!("stopping although some connections are still open");
         }
         self.tasks.shutdown().await;
+        let failure = failure.or_else(|| self.failure());
         if let Some(shards) = self.node.shards.get() {
             shards.stop().await;
         }
@@ -322,27 +336,29 @@ impl Running {
             Ok(()) => tracing::info!(node = node_id, "stopped"),
             Err(_) => tracing::warn!(node = node_id, "stopped, but the storage is still in use"),
         }
+        failure
     }
 
     /// Ends when the node can not go on: its storage failed, or its cluster is at a feature level that it does not know.
     pub async fn failed(&self) -> String {
         loop {
+            if let Some(failure) = self.failure() {
+                return failure;
+            }
             sleep_until(self.node.metronome.next(limits::FAILURE_INTERVAL)).await;
-            // No shard notices it if the write was not its own, because appends are then refused before they reach Raft.
-            if let Some(error) = self.node.storage.failure() {
-                return error.to_string();
-            }
-            // Its shards were stopped on purpose.
-            if self.node.identity.receipts.is_rolled_back() {
-                continue;
-            }
-            let shards = self.node.shards.get().into_iter().flat_map(|shards| shards.replicas());
-            if let Some(message) =
-                shards.filter_map(|shard| shard.failure().filter(|_| !shard.is_closed())).next()
-            {
-                return message;
-            }
         }
+    }
+
+    fn failure(&self) -> Option<String> {
+        // No shard notices it if the write was not its own, because appends are then refused before they reach Raft.
+        if let Some(error) = self.node.storage.failure() {
+            return Some(error.to_string());
+        }
+        // Its shards were stopped on purpose.
+        if self.node.identity.receipts.is_rolled_back() {
+            return None;
+        }
+        self.node.shards.get()?.replicas().find_map(|shard| shard.failure().filter(|_| !shard.is_closed()))
     }
 }
 

@@ -39,8 +39,7 @@ pub(super) async fn run(serve: Serve) -> anyhow::Result<()> {
     };
     // The kubelet does not shorten the grace period of a container that it is already stopping, and may repeat its SIGTERM.
     let mut interrupts = unix::signal(SignalKind::interrupt())?;
-    running.stop_with_interrupt(interrupts.recv()).await;
-    if let Some(failure) = failure {
+    if let Some(failure) = running.stop_with_interrupt(interrupts.recv()).await.or(failure) {
         bail!("{failure}");
     }
     Ok(())

@@ -64,8 +64,7 @@ pub(crate) fn is_catching_up(node: &Node) -> bool {
 async fn hold(node: &Node) {
     let (mut last_needed, mut is_announced) = (Instant::now(), false);
     let complaints = Complaints::default();
-    // A node that stores nothing any more helps no quorum, and only its restart changes that.
-    while node.storage.failure().is_none() {
+    loop {
         match judge(node, node.reach.reachable(node.timing.alive_within())) {
             Verdict::Dispensable if claim_turn(node).await => return,
             Verdict::QuorumLost if last_needed.elapsed() >= QUORUM_LOST_AFTER => return,

@@ -67,3 +67,31 @@ async fn a_node_that_is_needed_stops_when_it_is_interrupted() {
     let stopping = tokio::spawn(cluster.nodes[1].take().unwrap().stop_with_interrupt(async {}));
     until("the node stops", async || stopping.is_finished()).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_needed_stops_with_an_error_if_it_fails_before_or_while_it_waits() {
+    for fails_first in [true, false] {
+        let mut cluster = Cluster::start_with(3, holding).await;
+        cluster.group_with("g", 1).await;
+        let clients = [cluster.ordering(1).await, cluster.ordering(2).await];
+        cluster.stop_node(3).await;
+        let running = cluster.nodes[1].take().unwrap();
+        let node = running.node().clone();
+        let fail = async move { node.shards.get().unwrap().stop().await };
+        let stop = running.stop_with_interrupt(std::future::pending::<()>());
+        let stopping = if fails_first {
+            fail.await;
+            tokio::spawn(stop)
+        } else {
+            let stopping = tokio::spawn(stop);
+            let open = async |id: usize| Submitter::open(clients[id - 1].clone()).await.unwrap();
+            commit_through([open(1).await, open(2).await], 1..3).await;
+            assert!(!stopping.is_finished());
+            fail.await;
+            stopping
+        };
+        drop(clients);
+        until("the node stops", async || stopping.is_finished()).await;
+        assert!(stopping.await.unwrap().is_some());
+    }
+}
