@@ -16,7 +16,7 @@ use concordat_proto::{
     log::v1::{Attachments, BranchEntry, CanonicalCursor, Entry, Head, Reason, Wakeup},
     ordering::v1 as pb,
 };
-use futures::future::BoxFuture;
+use futures::{TryFutureExt, future::BoxFuture};
 use group_log::{ClientId, EntryId, GroupId, fork};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     attachments::Basis,
-    error::GatewayError,
+    error::{GatewayError, final_answer},
     limits::{
         BRANCH_IDS_MAX, DIRECTORY_SHARD, NAMED_ENTRIES_PAUSE, NAMED_ENTRIES_TIMEOUT, RETRY_PAUSE_MAX,
         SELF_REMOVE_BYTES_MAX, SITE_POLL_INTERVAL, SITE_SILENCE_MAX,
@@ -197,7 +197,7 @@ impl Reader {
         }
     }
 
-    /// Reads what an earlier answer has named. Such a read cannot be linearizable, so it never says that there is no such group.
+    /// Reads what an earlier answer has named, from any node that knows the group.
     async fn read_named<Q: Clone, A, F>(
         &self,
         group_id: &GroupId,
@@ -207,12 +207,8 @@ impl Reader {
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        match self.pool.ask(self.locator.route(group_id, false).await?, request, call).await {
-            Err(GatewayError::GroupNotFound) => {
-                Err(GatewayError::Unreachable("a node that lags does not know the group yet".into()))
-            }
-            answer => answer,
-        }
+        let call = |client, request| call(client, request).map_err(lagging_if_not_found);
+        self.pool.ask(self.locator.route(group_id, false).await?, request, call).await
     }
 
     /// Handshakes after the entry `after`. A node that has none of them may lag, so then the quorum is asked.
@@ -601,6 +597,14 @@ fn entries_after(
 ) -> pb::ReadEntriesRequest {
     let (group_id, cursor) = (group_id.to_bytes(), Some(cursor));
     pb::ReadEntriesRequest { group_id, cursor, max_entries, linearizable, ..Default::default() }
+}
+
+/// A read of what an earlier answer has named cannot be linearizable, so a node that does not know the group only lags.
+fn lagging_if_not_found(status: Status) -> Status {
+    match final_answer(&status) {
+        Some(GatewayError::GroupNotFound) => Status::unavailable("the node does not know the group yet"),
+        _ => status,
+    }
 }
 
 /// Makes the answer of a node that does not know a call a final one.

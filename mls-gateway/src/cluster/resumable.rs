@@ -111,7 +111,12 @@ impl Resumable<'_> {
                         turn.answered(answer.get_ref().encoded_len());
                         return Ok(answer.into_inner());
                     }
-                    Err(status) => final_answer(&status).map_or(Ok(()), Err)?,
+                    Err(status) => match final_answer(&status) {
+                        // An earlier answer has named what is read here.
+                        Some(GatewayError::GroupNotFound) => return Err(lagging()),
+                        Some(error) => return Err(error),
+                        None => {}
+                    },
                 }
             }
             sleep(DUTY_PAUSE).await;
