@@ -33,6 +33,8 @@ pub mod hash;
 pub mod key_package;
 pub mod limits;
 pub mod membership;
+#[doc(hidden)]
+pub mod merge;
 pub mod participant;
 pub mod person;
 pub mod roles;

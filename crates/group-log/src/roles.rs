@@ -32,7 +32,7 @@ pub const MAX_ASSIGNED: usize = 1000;
 const VERSION: u8 = 1;
 
 /// A permission. Updating one's own keys, leaving, and adding or removing one's own devices need none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Right {
     /// Add people, or admit them with a GroupInfo.

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic is the report")]
 
 mod invariants;
+mod merge;
 mod moves;
 mod offline;
 mod released;

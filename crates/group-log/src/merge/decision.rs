@@ -1,0 +1,116 @@
+//! The input of the fold.
+
+use std::collections::BTreeSet;
+
+use super::Register;
+use crate::{
+    ids::{ClientId, EntryId},
+    roles::Right,
+};
+
+/// One installation. A later device with the same name has a higher generation.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Device {
+    // The order of the fields keeps a person's devices together, the oldest first.
+    person: ClientId,
+    generation: u64,
+    client: ClientId,
+}
+
+impl Device {
+    /// Creates the device that has this id in this generation of its account.
+    pub fn new(client: ClientId, generation: u64) -> Self {
+        Device { person: client.person(), generation, client }
+    }
+
+    /// Returns the id of its owner.
+    pub fn person(&self) -> &ClientId {
+        &self.person
+    }
+}
+
+/// Who is responsible for a decision. It is never a leaf, because a leaf exists on one branch only.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Author {
+    /// The device whose leaf signed the handshake.
+    Device(Device),
+    /// The signer of an external commit to an open group, which no branch accepts. It can only invite its owner.
+    Joiner(Device),
+    /// A gateway that reports a revoked device or an erased account. It can only exclude and remove.
+    Directory,
+}
+
+/// One change that an author wants. The acts of a decision take effect in the order of these variants.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Act {
+    /// Gives all members a permission.
+    Grant(Right),
+    /// Takes a permission from all members.
+    Withhold(Right),
+    /// Lifts a person's ban.
+    Unban(ClientId),
+    /// Adds a person.
+    Invite(ClientId),
+    /// Lets an excluded device in again.
+    Admit(Device),
+    /// Makes a member an admin.
+    Promote(ClientId),
+    /// Makes an admin a member.
+    Demote(ClientId),
+    /// Keeps one device out, while its owner stays.
+    Exclude(Device),
+    /// Removes a person. One who names themselves leaves.
+    Remove(ClientId),
+    /// Removes a person, and forbids inviting them.
+    Ban(ClientId),
+}
+
+impl Act {
+    /// Returns whether the act sets its registers to the permissive value. Otherwise it sets the restrictive one.
+    pub fn allows(&self) -> bool {
+        matches!(self, Act::Grant(_) | Act::Unban(_) | Act::Invite(_) | Act::Admit(_) | Act::Promote(_))
+    }
+
+    /// Returns the registers that the act writes.
+    pub fn registers(&self) -> Vec<Register> {
+        use Register::{Admin, Eligible, Member};
+        match self.clone() {
+            Act::Grant(right) | Act::Withhold(right) => vec![Register::Right(right)],
+            Act::Unban(person) => vec![Eligible(person)],
+            Act::Invite(person) => vec![Member(person)],
+            Act::Admit(device) | Act::Exclude(device) => vec![Register::Device(device)],
+            Act::Promote(person) | Act::Demote(person) => vec![Admin(person)],
+            Act::Remove(person) => vec![Admin(person.clone()), Member(person)],
+            Act::Ban(person) => vec![Admin(person.clone()), Member(person.clone()), Eligible(person)],
+        }
+    }
+
+    pub(super) fn needs_roles(&self) -> bool {
+        !matches!(self, Act::Invite(_) | Act::Remove(_) | Act::Admit(_) | Act::Exclude(_))
+    }
+}
+
+/// What the gateway that accepted a decision knew at that moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Seen {
+    /// The sequence number up to which it had the log.
+    pub position: u64,
+    /// The entries in its queue that write the same registers. That includes writes which were already
+    /// replaced there, because the log may refuse the write that replaced them.
+    pub queued: BTreeSet<EntryId>,
+    /// Higher than the clock of every decision in its queue.
+    pub clock: u64,
+}
+
+/// What one author changes with one handshake.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Decision {
+    /// The handshake.
+    pub entry: EntryId,
+    /// Who needs the permission.
+    pub author: Author,
+    /// Each act counts or is refused by itself.
+    pub acts: BTreeSet<Act>,
+    /// What it replaces.
+    pub seen: Seen,
+}

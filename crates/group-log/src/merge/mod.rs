@@ -1,0 +1,24 @@
+//! Who should be in a `demls` group, and with which role, whichever branch has won.
+//!
+//! The [`Roster`] is a fold over the [decisions](Decision) in the log, those on losing branches included:
+//!
+//! > An act counts if the roster so far permits it to its author. It replaces the values that it has seen. Of
+//! > the values that remain in a [`Register`], the most restrictive holds.
+//!
+//! Authority follows the order of the log, so a branch from an old state has no power that the log has taken
+//! away. What a decision has [`Seen`] only settles conflicts. A gateway without a quorum continues the fold
+//! over its queue, in a [`Provisional`] roster.
+
+mod decision;
+mod notice;
+mod provisional;
+mod register;
+mod roster;
+
+pub use self::{
+    decision::{Act, Author, Decision, Device, Seen},
+    notice::{Notice, Refusal},
+    provisional::Provisional,
+    register::{MAX_CONCURRENT_WRITES, Register},
+    roster::{MAX_EXCLUDED_DEVICES, MAX_OBSOLETE_REGISTERS, Roster},
+};

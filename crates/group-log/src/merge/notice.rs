@@ -1,0 +1,62 @@
+//! What the fold tells authors and admins.
+
+use super::Act;
+use crate::{
+    ids::{ClientId, EntryId},
+    roles::Right,
+};
+
+/// Something that did not go as its author wanted. An act without a notice has taken effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The roster did not permit the act. That is final.
+    Refused {
+        /// The handshake.
+        entry: EntryId,
+        /// Its act.
+        act: Act,
+        /// Why.
+        reason: Refusal,
+    },
+    /// The act has counted, but a more restrictive one holds, and neither has seen the other.
+    Overridden {
+        /// The handshake, which may be an earlier one than that which causes the notice.
+        entry: EntryId,
+        /// Its act.
+        act: Act,
+    },
+    /// No admin was left, so this person, the longest-standing member, has become one.
+    Heir(ClientId),
+}
+
+/// Why an act does not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// The author has left or was removed.
+    #[error("the author is no longer a member: ask a member to make the change")]
+    AuthorIsOut,
+    /// The author's device was removed or revoked.
+    #[error("the author's device is excluded from the group: make the change on another device")]
+    DeviceIsExcluded,
+    /// The author lacks this permission.
+    #[error("the author lacks the permission `{}`: ask an admin to make the change", .0.name())]
+    Lacks(Right),
+    /// The group has no roles, and the author is not its longest-standing member.
+    #[error("only the longest-standing member can set the first roles: ask that member")]
+    NotFirstMember,
+    /// A joiner or the directory wants something that only members may do.
+    #[error("only a member can make this change")]
+    MembersOnly,
+    /// The invitee is banned.
+    #[error("the person is banned: an admin has to lift the ban first")]
+    Banned,
+    /// The person to promote is not a member.
+    #[error("the person is not a member: invite them first")]
+    TargetIsOut,
+    /// The only admin wants to step down.
+    #[error("the last admin cannot step down: make another member an admin first")]
+    LastAdmin,
+    /// The group has as many members, or as many admins and bans, as it can have.
+    #[error("the group is at its limit: remove a member, demote an admin or lift a ban first")]
+    Full,
+}

@@ -1,0 +1,8 @@
+//! The roster's fold, against a reference that knows the whole causal history.
+
+mod invariants;
+mod limits;
+mod reference;
+mod search;
+mod stories;
+mod world;

@@ -1,0 +1,258 @@
+//! A cluster and three sites, which accept decisions, report them in parts and pass them to one another.
+
+use std::{collections::BTreeSet, fmt, rc::Rc};
+
+use group_log::{
+    ClientId, EntryId,
+    merge::{Act, Author, Decision, Device, Notice, Provisional, Register, Roster},
+    roles::{Right, Rights, Role, Roles},
+};
+
+use super::reference::Reference;
+
+pub const PEOPLE: [&str; 4] = ["ann", "bob", "cid", "dee"];
+pub const SITES: usize = 3;
+
+/// A set of decisions, one bit for each.
+pub type Set = u32;
+
+pub fn has(set: Set, decision: usize) -> bool {
+    set & 1 << decision != 0
+}
+
+pub fn person(name: &'static str) -> ClientId {
+    ClientId::new(name).unwrap()
+}
+
+/// A person's first device, which has no name.
+pub fn device(name: &'static str) -> Device {
+    Device::new(person(name), 0)
+}
+
+pub fn entry(decision: usize) -> EntryId {
+    let mut id = [0; 32];
+    id[..8].copy_from_slice(&(decision as u64).to_le_bytes());
+    EntryId(id)
+}
+
+pub fn registers() -> Vec<Register> {
+    let of = |name| {
+        let person = || person(name);
+        [
+            Register::Member(person()),
+            Register::Admin(person()),
+            Register::Eligible(person()),
+            Register::Device(device(name)),
+        ]
+    };
+    PEOPLE.into_iter().flat_map(of).chain(Right::ALL.map(Register::Right)).collect()
+}
+
+/// A part of the rule that a test leaves out, to show that the search misses it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Omission {
+    /// A decision has seen only the log.
+    Queue,
+    /// It has seen only the newest of the queue's writes.
+    ReplacedWrites,
+    /// A collection is folded in the order of the log.
+    Clocks,
+}
+
+#[derive(Clone)]
+pub enum Move {
+    /// At a site, or with `None` at a gateway that has a quorum.
+    Decide(Option<usize>, Author, Vec<Act>),
+    /// The site's oldest unreported decision reaches the log.
+    Report(usize),
+    /// The site reads the log.
+    Fetch(usize),
+    /// The second site gets all that the first has.
+    Relay(usize, usize),
+    /// All unreported decisions reach the log together, and this site's branch wins.
+    Close(usize),
+}
+
+/// The derived form would hide the names.
+impl fmt::Debug for Move {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fn label(variant: impl fmt::Debug, of: &ClientId) -> String {
+            let variant = format!("{variant:?}");
+            format!("{}({})", variant.split('(').next().unwrap(), of.as_bytes().escape_ascii())
+        }
+        let describe = |act: &Act| match &act.registers()[0] {
+            Register::Member(person) | Register::Admin(person) | Register::Eligible(person) => {
+                label(act, person)
+            }
+            Register::Device(device) => label(act, device.person()),
+            Register::Right(_) => format!("{act:?}"),
+        };
+        match self {
+            Move::Decide(site, author, acts) => {
+                let author = match author {
+                    Author::Device(device) | Author::Joiner(device) => label(author, device.person()),
+                    Author::Directory => format!("{author:?}"),
+                };
+                write!(f, "at {site:?} {author}: {}", acts.iter().map(describe).collect::<Vec<_>>().join(" "))
+            }
+            Move::Report(site) => write!(f, "{site} reports"),
+            Move::Fetch(site) => write!(f, "{site} fetches"),
+            Move::Relay(from, to) => write!(f, "{from} relays to {to}"),
+            Move::Close(site) => write!(f, "{site} wins a collection"),
+        }
+    }
+}
+
+pub struct Made {
+    pub decision: Decision,
+    pub site: Option<usize>,
+    pub knew: Set,
+    /// Its gateway's roster before and after it.
+    pub before: Rc<Provisional>,
+    pub after: Rc<Provisional>,
+}
+
+#[derive(Clone)]
+pub struct Log {
+    pub roster: Rc<Roster>,
+    pub decisions: Set,
+}
+
+impl Log {
+    fn position(&self) -> u64 {
+        self.decisions.count_ones().into()
+    }
+}
+
+#[derive(Clone)]
+struct Gateway {
+    log: Log,
+    queue: Vec<usize>,
+    provisional: Rc<Provisional>,
+}
+
+#[derive(Clone)]
+pub struct World {
+    pub omission: Option<Omission>,
+    pub made: Vec<Rc<Made>>,
+    pub log: Log,
+    pub notices: Vec<Notice>,
+    pub reference: Reference,
+    /// The acts that the reference has refused.
+    pub refused: Vec<(EntryId, Act)>,
+    sites: [Gateway; SITES],
+}
+
+impl Gateway {
+    fn new(log: &Log, queue: impl IntoIterator<Item = usize>, made: &[Rc<Made>]) -> Self {
+        let queue: Vec<_> = queue.into_iter().filter(|decision| !has(log.decisions, *decision)).collect();
+        let mut provisional = Provisional::new(Roster::clone(&log.roster), log.position());
+        queue.iter().for_each(|decision| drop(provisional.push(&made[*decision].decision)));
+        Gateway { log: log.clone(), queue, provisional: Rc::new(provisional) }
+    }
+
+    fn knowledge(&self) -> Set {
+        self.queue.iter().fold(self.log.decisions, |set, decision| set | 1 << decision)
+    }
+}
+
+impl World {
+    /// Ann, Bob and Cid are members, in this order. With roles, Ann and Bob are admins.
+    pub fn new(member_rights: Option<Rights>) -> Self {
+        let members: Vec<_> = PEOPLE[..3].iter().copied().map(person).collect();
+        let roles = member_rights.map(|rights| {
+            let mut roles = Roles::default();
+            roles.member_rights = rights;
+            PEOPLE[..2].iter().for_each(|admin| roles.assign(admin.as_bytes(), Role::Admin));
+            roles
+        });
+        let log = Log { roster: Rc::new(Roster::new(0, members.clone(), roles.as_ref())), decisions: 0 };
+        World {
+            omission: None,
+            made: Vec::new(),
+            notices: Vec::new(),
+            reference: Reference::new(&log.roster, members),
+            refused: Vec::new(),
+            sites: std::array::from_fn(|_| Gateway::new(&log, [], &[])),
+            log,
+        }
+    }
+
+    pub fn roster_at(&self, site: Option<usize>) -> &Roster {
+        site.map_or(&self.log.roster, |site| self.sites[site].provisional.roster())
+    }
+
+    pub fn unreported(&self, site: usize) -> Option<usize> {
+        self.sites[site].queue.iter().copied().find(|decision| !has(self.log.decisions, *decision))
+    }
+
+    pub fn is_healed(&self) -> bool {
+        self.log.position() == self.made.len() as u64
+    }
+
+    /// Returns `None` if the gateway refuses the move, or if it changes nothing.
+    pub fn after(&self, next: &Move) -> Option<World> {
+        let mut world = self.clone();
+        match *next {
+            Move::Decide(site, ref author, ref acts) => world.decide(site, author, acts)?,
+            Move::Report(site) => world.append(vec![self.unreported(site)?]),
+            Move::Fetch(site) => world.learn(site, &self.log, &[])?,
+            Move::Relay(from, to) => world.learn(to, &self.sites[from].log, &self.sites[from].queue)?,
+            Move::Close(winner) => {
+                let mut batch: Vec<_> =
+                    (0..self.made.len()).filter(|at| !has(self.log.decisions, *at)).collect();
+                batch.sort_by_key(|decision| self.made[*decision].site != Some(winner));
+                batch.first().filter(|first| self.made[**first].site == Some(winner))?;
+                world.append(batch);
+            }
+        }
+        Some(world)
+    }
+
+    fn decide(&mut self, site: Option<usize>, author: &Author, acts: &[Act]) -> Option<()> {
+        let mut gateway =
+            site.map_or_else(|| Gateway::new(&self.log, [], &[]), |site| self.sites[site].clone());
+        let (index, acts): (_, BTreeSet<_>) = (self.made.len(), acts.iter().cloned().collect());
+        let mut seen = gateway.provisional.seen(&acts);
+        match self.omission {
+            Some(Omission::Queue) => seen.queued.clear(),
+            Some(Omission::ReplacedWrites) => seen.queued = seen.queued.pop_last().into_iter().collect(),
+            Some(Omission::Clocks) => seen.clock = 0,
+            None => {}
+        }
+        let decision = Decision { entry: entry(index), author: author.clone(), acts, seen };
+        let (knew, before) = (gateway.knowledge(), gateway.provisional.clone());
+        let notices = Rc::make_mut(&mut gateway.provisional).push(&decision);
+        if notices.iter().any(|notice| matches!(notice, Notice::Refused { .. })) {
+            return None;
+        }
+        self.made.push(Rc::new(Made { decision, site, knew, before, after: gateway.provisional.clone() }));
+        gateway.queue.push(index);
+        match site {
+            Some(site) => self.sites[site] = gateway,
+            None => self.append(vec![index]),
+        }
+        Some(())
+    }
+
+    fn learn(&mut self, site: usize, log: &Log, queue: &[usize]) -> Option<()> {
+        let old = &self.sites[site];
+        let log = if log.position() > old.log.position() { log } else { &old.log };
+        let arrived = queue.iter().filter(|decision| !old.queue.contains(decision));
+        let new = Gateway::new(log, old.queue.iter().chain(arrived).copied(), &self.made);
+        let is_news = new.log.decisions != old.log.decisions || new.queue != old.queue;
+        is_news.then(|| self.sites[site] = new)
+    }
+
+    fn append(&mut self, mut batch: Vec<usize>) {
+        let numbered = (self.log.position() + 1..).zip(batch.iter().map(|at| &self.made[*at].decision));
+        self.notices.extend(Rc::make_mut(&mut self.log.roster).merge(numbered));
+        batch.sort_by_key(|at| self.made[*at].decision.seen.clock);
+        for at in batch {
+            let Made { decision, knew, .. } = &*self.made[at];
+            let refused = self.reference.fold(at, *knew, &decision.author, decision.acts.iter().collect());
+            self.refused.extend(refused.into_iter().map(|act| (decision.entry, act)));
+            self.log.decisions |= 1 << at;
+        }
+    }
+}
