@@ -155,7 +155,7 @@ deb: ready ## Make the Debian package with all programs and the units for system
 search: ready ## Search the fork rules (2 million worlds, 100000 random walks of each kind) and the membership rules (4 moves); about an hour; WORLDS=, WALKS=, SEED=, DEPTH=
 	CONCORDAT_WORLDS=$(or $(WORLDS),2000000) CONCORDAT_WALKS=$(or $(WALKS),100000) $(if $(SEED),CONCORDAT_SEED=$(SEED)) \
 		$(CARGO) test --locked --workspace --test forks search -- --nocapture
-	CONCORDAT_MEMBERSHIP_DEPTH=$(or $(DEPTH),4) CONCORDAT_WALKS=$(or $(WALKS),100000) \
+	CONCORDAT_MEMBERSHIP_DEPTH=$(or $(DEPTH),4) CONCORDAT_WALKS=$(or $(WALKS),100000) $(if $(SEED),CONCORDAT_SEED=$(SEED)) \
 		$(CARGO) test --locked --workspace --test membership search -- --nocapture
 
 .PHONY: chart

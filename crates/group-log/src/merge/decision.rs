@@ -8,24 +8,45 @@ use crate::{
     roles::Right,
 };
 
+/// A person's id, which never names a device.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Person(ClientId);
+
+impl Person {
+    /// Returns the owner of a client.
+    pub fn of(client: &ClientId) -> Self {
+        Person(client.person())
+    }
+
+    /// Returns the id.
+    pub fn as_bytes(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+}
+
 /// One installation. A later device with the same name has a higher generation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Device {
-    // The order of the fields keeps a person's devices together, the oldest first.
-    person: ClientId,
-    generation: u64,
+    // The first field, so that a person's devices are neighbours in a sorted set.
+    person: Person,
     client: ClientId,
+    generation: u64,
 }
 
 impl Device {
     /// Creates the device that has this id in this generation of its account.
     pub fn new(client: ClientId, generation: u64) -> Self {
-        Device { person: client.person(), generation, client }
+        Device { person: Person::of(&client), client, generation }
     }
 
-    /// Returns the id of its owner.
-    pub fn person(&self) -> &ClientId {
+    /// Returns its owner.
+    pub fn person(&self) -> &Person {
         &self.person
+    }
+
+    /// Returns the device that sorts before all others of the same owner.
+    pub(super) fn first_of_owner(&self) -> Device {
+        Device::new(self.person.0.clone(), 0)
     }
 }
 
@@ -36,7 +57,10 @@ pub enum Author {
     Device(Device),
     /// The signer of an external commit to an open group, which no branch accepts. It can only invite its owner.
     Joiner(Device),
-    /// A gateway that reports a revoked device or an erased account. It can only exclude and remove.
+    /// A device that the directory has retired, according to the reporting gateway. That is no register,
+    /// because no member may undo it. A site does not say it of what it had accepted before a sign-out there.
+    Retired(Device),
+    /// A gateway that reports a person without an account or without devices. It can only remove.
     Directory,
 }
 
@@ -48,21 +72,21 @@ pub enum Act {
     /// Takes a permission from all members.
     Withhold(Right),
     /// Lifts a person's ban.
-    Unban(ClientId),
+    Unban(Person),
     /// Adds a person.
-    Invite(ClientId),
+    Invite(Person),
     /// Lets an excluded device in again.
     Admit(Device),
     /// Makes a member an admin.
-    Promote(ClientId),
+    Promote(Person),
     /// Makes an admin a member.
-    Demote(ClientId),
+    Demote(Person),
     /// Keeps one device out, while its owner stays.
     Exclude(Device),
     /// Removes a person. One who names themselves leaves.
-    Remove(ClientId),
+    Remove(Person),
     /// Removes a person, and forbids inviting them.
-    Ban(ClientId),
+    Ban(Person),
 }
 
 impl Act {
@@ -95,11 +119,9 @@ impl Act {
 pub struct Seen {
     /// The sequence number up to which it had the log.
     pub position: u64,
-    /// The entries in its queue that write the same registers. That includes writes which were already
-    /// replaced there, because the log may refuse the write that replaced them.
+    /// The newest entries in its queue that write each of the same registers. That includes writes which
+    /// were already replaced there, because the log may refuse the write that replaced them.
     pub queued: BTreeSet<EntryId>,
-    /// Higher than the clock of every decision in its queue.
-    pub clock: u64,
 }
 
 /// What one author changes with one handshake.

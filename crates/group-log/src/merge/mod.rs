@@ -5,9 +5,9 @@
 //! > An act counts if the roster so far permits it to its author. It replaces the values that it has seen. Of
 //! > the values that remain in a [`Register`], the most restrictive holds.
 //!
-//! Authority follows the order of the log, so a branch from an old state has no power that the log has taken
-//! away. What a decision has [`Seen`] only settles conflicts. A gateway without a quorum continues the fold
-//! over its queue, in a [`Provisional`] roster.
+//! Authority follows the order of the reports, so a branch from an old state has no power that the log has
+//! taken away. What a decision has [`Seen`] only settles conflicts. A gateway without a quorum continues the
+//! fold over its queue, in a [`Provisional`] roster.
 
 mod decision;
 mod notice;
@@ -16,7 +16,7 @@ mod register;
 mod roster;
 
 pub use self::{
-    decision::{Act, Author, Decision, Device, Seen},
+    decision::{Act, Author, Decision, Device, Person, Seen},
     notice::{Notice, Refusal},
     provisional::Provisional,
     register::{MAX_CONCURRENT_WRITES, Register},

@@ -1,10 +1,7 @@
 //! What the fold tells authors and admins.
 
-use super::Act;
-use crate::{
-    ids::{ClientId, EntryId},
-    roles::Right,
-};
+use super::{Act, Person};
+use crate::{ids::EntryId, roles::Right};
 
 /// Something that did not go as its author wanted. An act without a notice has taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,15 +15,16 @@ pub enum Notice {
         /// Why.
         reason: Refusal,
     },
-    /// The act has counted, but a more restrictive one holds, and neither has seen the other.
+    /// The act has counted, but a more restrictive one holds that has not knowingly replaced it.
     Overridden {
-        /// The handshake, which may be an earlier one than that which causes the notice.
-        entry: EntryId,
+        /// The handshake, which may be an earlier one than that which causes the notice. `None` for an heir's
+        /// promotion, and for the oldest of [too many](super::MAX_CONCURRENT_WRITES) equal acts.
+        entry: Option<EntryId>,
         /// Its act.
         act: Act,
     },
     /// No admin was left, so this person, the longest-standing member, has become one.
-    Heir(ClientId),
+    Heir(Person),
 }
 
 /// Why an act does not count.
@@ -35,9 +33,12 @@ pub enum Refusal {
     /// The author has left or was removed.
     #[error("the author is no longer a member: ask a member to make the change")]
     AuthorIsOut,
-    /// The author's device was removed or revoked.
-    #[error("the author's device is excluded from the group: make the change on another device")]
-    DeviceIsExcluded,
+    /// The author's device is excluded or retired.
+    #[error("the author's device was removed or revoked: make the change on another device")]
+    DeviceIsOut,
+    /// The roster does not know all that has happened since the decision was made.
+    #[error("the change is too old to be merged: make it again")]
+    TooOld,
     /// The author lacks this permission.
     #[error("the author lacks the permission `{}`: ask an admin to make the change", .0.name())]
     Lacks(Right),
@@ -59,4 +60,7 @@ pub enum Refusal {
     /// The group has as many members, or as many admins and bans, as it can have.
     #[error("the group is at its limit: remove a member, demote an admin or lift a ban first")]
     Full,
+    /// The device's owner has as many excluded devices as a person can have.
+    #[error("too many devices of this person are excluded: remove the person, or have the device revoked")]
+    TooManyDevices,
 }

@@ -5,21 +5,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{Act, Decision, MAX_CONCURRENT_WRITES, Notice, Register, Roster, Seen, register::Write};
 use crate::ids::EntryId;
 
-/// The fold over a gateway's replica of the log, and then over its queue. When the replica grows, the gateway
-/// starts a new one.
+/// The fold over a gateway's replica of the log, and then over its queue. When a decision reaches the
+/// replica, the gateway starts a new one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Provisional {
     roster: Roster,
     position: u64,
     /// The newest entries of the queue that write each register.
     writers: BTreeMap<Register, VecDeque<EntryId>>,
-    clock: u64,
 }
 
 impl Provisional {
     /// Starts from the roster of the log up to the sequence number `position`.
     pub fn new(roster: Roster, position: u64) -> Self {
-        Provisional { roster, position, writers: BTreeMap::new(), clock: 0 }
+        Provisional { roster, position, writers: BTreeMap::new() }
     }
 
     /// Returns the roster that authorizes the gateway's clients.
@@ -30,7 +29,7 @@ impl Provisional {
     /// Returns what a decision with these acts has seen, if the gateway accepts it now.
     pub fn seen(&self, acts: &BTreeSet<Act>) -> Seen {
         let writers = acts.iter().flat_map(Act::registers).filter_map(|register| self.writers.get(&register));
-        Seen { position: self.position, queued: writers.flatten().copied().collect(), clock: self.clock }
+        Seen { position: self.position, queued: writers.flatten().copied().collect() }
     }
 
     /// Folds the next decision of the queue. The notices are provisional.
@@ -43,7 +42,6 @@ impl Provisional {
                 writers.pop_front();
             }
         }
-        self.clock = self.clock.max(decision.seen.clock.saturating_add(1));
-        self.roster.merge([(Write::QUEUED, decision)])
+        self.roster.merge(Write::QUEUED, decision)
     }
 }

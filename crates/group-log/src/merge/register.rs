@@ -1,8 +1,8 @@
 //! Registers, in which a restrictive write prevails until a permissive one has seen it.
 
-use super::{Act, Device, Seen};
+use super::{Act, Device, Person, Seen};
 use crate::{
-    ids::{ClientId, EntryId},
+    ids::EntryId,
     roles::{Right, Rights},
 };
 
@@ -15,11 +15,11 @@ pub const MAX_CONCURRENT_WRITES: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Register {
     /// Is the person in the group?
-    Member(ClientId),
+    Member(Person),
     /// Is the person an admin?
-    Admin(ClientId),
+    Admin(Person),
     /// May the person be invited, because they are not banned?
-    Eligible(ClientId),
+    Eligible(Person),
     /// Do all members have the permission?
     Right(Right),
     /// May the device have a leaf while its owner is a member?
@@ -85,16 +85,16 @@ impl Value {
     }
 
     /// Applies a write, and returns the entries whose permissive writes are overridden. That may be the new one.
-    pub(super) fn write(&mut self, new: Write, allows: bool, seen: &Seen) -> Vec<EntryId> {
+    pub(super) fn write(&mut self, new: Write, allows: bool, seen: &Seen) -> Vec<Option<EntryId>> {
         // This holds even if the new write is overridden. Otherwise two sites that have each removed and
         // invited a person again would leave that person out.
         self.writes.retain(|write| !write.is_in(seen));
         if allows && !self.allows && !self.writes.is_empty() {
-            return new.entry.into_iter().collect();
+            return vec![new.entry];
         }
         let mut overridden = Vec::new();
         if allows != self.allows {
-            overridden.extend(self.writes.drain(..).filter_map(|write| write.entry));
+            overridden.extend(self.writes.drain(..).map(|write| write.entry));
             self.allows = allows;
         }
         self.writes.push(new);

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use group_log::{
-    merge::{Act, Author, Notice, Register},
+    merge::{Act, Author, Notice, Person, Register},
     roles::{Right, Role, check_state},
 };
 
@@ -51,7 +52,7 @@ fn losing_is_invisible(world: &World) -> Checked {
     require(is_same && seen.roles() == logged.roles(), Violation::LosingIsVisible)
 }
 
-fn of_everybody(register: fn(group_log::ClientId) -> Register) -> impl Iterator<Item = Register> {
+fn of_everybody(register: fn(Person) -> Register) -> impl Iterator<Item = Register> {
     PEOPLE.map(person).into_iter().map(register)
 }
 
@@ -112,7 +113,7 @@ fn effects(made: &Made) -> Vec<(Register, bool)> {
 fn nothing_uncontested_is_lost(world: &World) -> Checked {
     let is_lost = |at| {
         world.notices.iter().any(|notice| {
-            matches!(notice, Notice::Refused { entry: of, .. } | Notice::Overridden { entry: of, .. } if *of == entry(at))
+            matches!(notice, Notice::Refused { entry: of, .. } | Notice::Overridden { entry: Some(of), .. } if *of == entry(at))
         })
     };
     let Some(last_lost) = (0..world.made.len()).rfind(|at| is_lost(*at)) else { return Ok(()) };
@@ -143,10 +144,10 @@ fn nothing_uncontested_is_lost(world: &World) -> Checked {
 
 fn the_group_can_exist(world: &World) -> Checked {
     let roster = &world.log.roster;
-    let members: Vec<_> = roster.people().map(|person| person.to_bytes()).collect();
+    let members: Vec<_> = roster.people().map(|person| Bytes::copy_from_slice(person.as_bytes())).collect();
     let agrees = PEOPLE.map(person).into_iter().all(|person| {
         let role = roster.roles().map_or(Role::Member, |roles| roles.role(person.as_bytes()));
-        roster.allows(&Register::Member(person.clone())) == members.contains(&person.to_bytes())
+        roster.allows(&Register::Member(person.clone())) == roster.people().any(|member| *member == person)
             && roster.allows(&Register::Admin(person.clone())) == (role == Role::Admin)
             && roster.allows(&Register::Eligible(person)) == (role != Role::Banned)
     });
@@ -180,7 +181,7 @@ fn every_loss_is_reported(world: &World) -> Checked {
             continue;
         };
         let is_reported = world.notices.iter().any(|notice| {
-            matches!(notice, Notice::Overridden { entry: of, act }
+            matches!(notice, Notice::Overridden { entry: Some(of), act }
                 if *of == entry(at) && write.allows && act.registers() == [write.register.clone()])
         });
         let holds = world.log.roster.allows(&write.register) == write.allows;

@@ -1,8 +1,7 @@
 //! The rule as it is stated, without regard to cost. It keeps every write, with all that its author knew.
 
 use group_log::{
-    ClientId,
-    merge::{Act, Author, Register, Roster},
+    merge::{Act, Author, Person, Register, Roster},
     roles::Right,
 };
 
@@ -22,13 +21,13 @@ pub struct Reference {
     allowed_at_first: std::rc::Rc<[Register]>,
     pub writes: Vec<Write>,
     /// The longest-standing one first.
-    members: Vec<ClientId>,
+    members: Vec<Person>,
     pub has_roles: bool,
     folded: Set,
 }
 
 impl Reference {
-    pub fn new(start: &Roster, members: Vec<ClientId>) -> Self {
+    pub fn new(start: &Roster, members: Vec<Person>) -> Self {
         let allowed_at_first = registers().into_iter().filter(|register| start.allows(register)).collect();
         let has_roles = start.roles().is_some();
         Reference { allowed_at_first, writes: Vec::new(), members, has_roles, folded: 0 }
@@ -47,17 +46,18 @@ impl Reference {
         }
     }
 
-    fn is_admin(&self, person: &ClientId) -> bool {
+    fn is_admin(&self, person: &Person) -> bool {
         self.allows(&Register::Admin(person.clone()))
     }
 
-    fn admins(&self) -> Vec<&ClientId> {
+    fn admins(&self) -> Vec<&Person> {
         self.members.iter().filter(|person| self.is_admin(person)).collect()
     }
 
     pub fn permits(&self, author: &Author, act: &Act) -> bool {
         let device = match author {
-            Author::Directory => return matches!(act, Act::Remove(_) | Act::Exclude(_)),
+            Author::Directory => return matches!(act, Act::Remove(_)),
+            Author::Retired(_) => return false,
             Author::Device(device) | Author::Joiner(device) => device,
         };
         let own = device.person();

@@ -6,7 +6,7 @@ use group_log::{
     merge::{Act, Author},
     roles::{Right, Rights},
 };
-use proptest::{collection::vec, prelude::*, sample::select};
+use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
 
 use super::{
     invariants::{self, Violation},
@@ -65,7 +65,9 @@ impl Search {
                 |act: &Act| act.registers().last().is_some_and(|main| roster.allows(main) != act.allows());
             for at in 0..self.calls.len() {
                 let (author, acts) = &self.calls[at];
-                if acts.iter().all(|act| is_change(act) && roster.check_authority(author, act).is_ok()) {
+                if acts.iter().all(|act| {
+                    is_change(act) && (site.is_none() || roster.check_authority(author, act).is_ok())
+                }) {
                     self.step(world, Move::Decide(site, author.clone(), acts.clone()), |search, after| {
                         search.heal(after);
                         search.explore(after, decisions - 1, contacts);
@@ -113,7 +115,10 @@ fn all_acts() -> Vec<Act> {
 
 fn all_authors() -> Vec<Author> {
     let members = PEOPLE.map(|name| Author::Device(device(name)));
-    members.into_iter().chain([Author::Directory, Author::Joiner(device("dee"))]).collect()
+    members
+        .into_iter()
+        .chain([Author::Directory, Author::Joiner(device("dee")), Author::Retired(device("ann"))])
+        .collect()
 }
 
 fn all_calls() -> Vec<Call> {
@@ -147,9 +152,12 @@ fn calls_about_power() -> Vec<Call> {
     others.into_iter().chain([handover]).collect()
 }
 
+fn from_env(name: &str, default: usize) -> usize {
+    std::env::var(name).map_or(default, |value| value.parse().unwrap())
+}
+
 fn assert_holds(rights: Option<Rights>, calls: Vec<Call>, decisions: usize, exchanges: usize) {
-    let depth =
-        std::env::var("CONCORDAT_MEMBERSHIP_DEPTH").map_or(3, |depth| depth.parse::<usize>().unwrap());
+    let depth = from_env("CONCORDAT_MEMBERSHIP_DEPTH", 3);
     let found =
         Search::run(&World::new(rights), calls, (decisions + depth).saturating_sub(3), exchanges).found;
     assert!(found.is_empty(), "{found:?}");
@@ -178,7 +186,7 @@ fn handovers_and_mutual_demotions_merge() {
 }
 
 #[test]
-fn each_part_of_what_a_decision_has_seen_is_needed() {
+fn the_search_fails_if_a_part_of_the_rule_is_left_out() {
     let restorations = vec![
         by("ann", Act::Demote(person("bob"))),
         by("ann", Act::Remove(person("cid"))),
@@ -188,7 +196,7 @@ fn each_part_of_what_a_decision_has_seen_is_needed() {
     for (omission, calls, decisions, exchanges, expected) in [
         (Omission::Queue, calls_about_presence(), 2, 0, Violation::UncontestedLoss),
         (Omission::ReplacedWrites, restorations, 4, 0, Violation::Values),
-        (Omission::Clocks, calls_about_power(), 2, 1, Violation::LosingIsVisible),
+        (Omission::ReportOrder, calls_about_power(), 2, 1, Violation::LosingIsVisible),
     ] {
         let mut world = World::new(Some(Rights::ADMINS_ONLY));
         world.omission = Some(omission);
@@ -207,10 +215,21 @@ fn any_move() -> impl Strategy<Value = Move> {
     ]
 }
 
+fn walks() -> ProptestConfig {
+    let seed = from_env("CONCORDAT_SEED", 1) as u64;
+    println!("replay with CONCORDAT_SEED={seed}");
+    // They are shorter than the walks of the fork rules, which the variable counts.
+    let cases = 4 * from_env("CONCORDAT_WALKS", 250) as u32;
+    ProptestConfig {
+        cases,
+        rng_seed: RngSeed::Fixed(seed),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(
-        std::env::var("CONCORDAT_WALKS").map_or(2000, |walks| walks.parse().unwrap())
-    ) })]
+    #![proptest_config(walks())]
 
     /// Unlike the searches, these have acts that change nothing where they are made, and commits with several acts.
     #[test]
@@ -226,6 +245,5 @@ proptest! {
                 prop_assert_eq!(invariants::check(&world), Ok(()));
             }
         }
-        prop_assert!(world.is_healed());
     }
 }

@@ -32,8 +32,8 @@ const STORIES: &[(&str, &str)] = &[
     ("ship bob demotes ann; camp ann demotes bob", "ann bob* cid refused"),
     ("ship bob demotes bob; camp ann demotes ann", "ann* bob cid refused"),
     ("ship bob removes bob; camp ann removes ann", "cid* heir"),
-    ("shore directory excludes bob; ship bob removes cid", "ann* bob* cid refused"),
-    ("ship bob removes cid; ship directory excludes bob", "ann* bob*"),
+    ("shore ann excludes bob; ship bob removes cid", "ann* bob* cid refused"),
+    ("ship bob removes cid; ship directory removes bob", "ann*"),
     (
         "shore ann demotes bob; ship bob invites dee; ship ann promotes dee; ship dee removes cid",
         "ann* bob cid refused refused refused",

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt, rc::Rc};
 
 use group_log::{
     ClientId, EntryId,
-    merge::{Act, Author, Decision, Device, Notice, Provisional, Register, Roster},
+    merge::{Act, Author, Decision, Device, Notice, Person, Provisional, Register, Roster},
     roles::{Right, Rights, Role, Roles},
 };
 
@@ -20,13 +20,13 @@ pub fn has(set: Set, decision: usize) -> bool {
     set & 1 << decision != 0
 }
 
-pub fn person(name: &'static str) -> ClientId {
-    ClientId::new(name).unwrap()
+pub fn person(name: &'static str) -> Person {
+    device(name).person().clone()
 }
 
 /// A person's first device, which has no name.
 pub fn device(name: &'static str) -> Device {
-    Device::new(person(name), 0)
+    Device::new(ClientId::new(name).unwrap(), 0)
 }
 
 pub fn entry(decision: usize) -> EntryId {
@@ -56,7 +56,7 @@ pub enum Omission {
     /// It has seen only the newest of the queue's writes.
     ReplacedWrites,
     /// A collection is folded in the order of the log.
-    Clocks,
+    ReportOrder,
 }
 
 #[derive(Clone)]
@@ -69,14 +69,14 @@ pub enum Move {
     Fetch(usize),
     /// The second site gets all that the first has.
     Relay(usize, usize),
-    /// All unreported decisions reach the log together, and this site's branch wins.
+    /// All sites report to one collection, the last one first, and this site's branch wins.
     Close(usize),
 }
 
 /// The derived form would hide the names.
 impl fmt::Debug for Move {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fn label(variant: impl fmt::Debug, of: &ClientId) -> String {
+        fn label(variant: impl fmt::Debug, of: &Person) -> String {
             let variant = format!("{variant:?}");
             format!("{}({})", variant.split('(').next().unwrap(), of.as_bytes().escape_ascii())
         }
@@ -90,7 +90,9 @@ impl fmt::Debug for Move {
         match self {
             Move::Decide(site, author, acts) => {
                 let author = match author {
-                    Author::Device(device) | Author::Joiner(device) => label(author, device.person()),
+                    Author::Device(device) | Author::Joiner(device) | Author::Retired(device) => {
+                        label(author, device.person())
+                    }
                     Author::Directory => format!("{author:?}"),
                 };
                 write!(f, "at {site:?} {author}: {}", acts.iter().map(describe).collect::<Vec<_>>().join(" "))
@@ -195,15 +197,18 @@ impl World {
         let mut world = self.clone();
         match *next {
             Move::Decide(site, ref author, ref acts) => world.decide(site, author, acts)?,
-            Move::Report(site) => world.append(vec![self.unreported(site)?]),
+            Move::Report(site) => world.append(&[self.unreported(site)?], None),
             Move::Fetch(site) => world.learn(site, &self.log, &[])?,
             Move::Relay(from, to) => world.learn(to, &self.sites[from].log, &self.sites[from].queue)?,
             Move::Close(winner) => {
-                let mut batch: Vec<_> =
-                    (0..self.made.len()).filter(|at| !has(self.log.decisions, *at)).collect();
-                batch.sort_by_key(|decision| self.made[*decision].site != Some(winner));
-                batch.first().filter(|first| self.made[**first].site == Some(winner))?;
-                world.append(batch);
+                let mut batch = Vec::new();
+                for decision in self.sites.iter().rev().flat_map(|site| &site.queue) {
+                    if !has(self.log.decisions, *decision) && !batch.contains(decision) {
+                        batch.push(*decision);
+                    }
+                }
+                batch.iter().find(|at| self.made[**at].site == Some(winner))?;
+                world.append(&batch, Some(winner));
             }
         }
         Some(world)
@@ -217,20 +222,25 @@ impl World {
         match self.omission {
             Some(Omission::Queue) => seen.queued.clear(),
             Some(Omission::ReplacedWrites) => seen.queued = seen.queued.pop_last().into_iter().collect(),
-            Some(Omission::Clocks) => seen.clock = 0,
-            None => {}
+            _ => {}
         }
         let decision = Decision { entry: entry(index), author: author.clone(), acts, seen };
         let (knew, before) = (gateway.knowledge(), gateway.provisional.clone());
         let notices = Rc::make_mut(&mut gateway.provisional).push(&decision);
-        if notices.iter().any(|notice| matches!(notice, Notice::Refused { .. })) {
+        let is_refused = notices.iter().any(|notice| matches!(notice, Notice::Refused { .. }));
+        // A refused decision never reaches the log, so the invariants would not see a wrong refusal.
+        if site.is_none() && is_refused {
+            let refused = self.reference.fold(index, knew, author, decision.acts.iter().collect());
+            assert!(!refused.is_empty(), "{notices:?}");
+        }
+        if is_refused {
             return None;
         }
         self.made.push(Rc::new(Made { decision, site, knew, before, after: gateway.provisional.clone() }));
         gateway.queue.push(index);
         match site {
             Some(site) => self.sites[site] = gateway,
-            None => self.append(vec![index]),
+            None => self.append(&[index], None),
         }
         Some(())
     }
@@ -244,12 +254,20 @@ impl World {
         is_news.then(|| self.sites[site] = new)
     }
 
-    fn append(&mut self, mut batch: Vec<usize>) {
-        let numbered = (self.log.position() + 1..).zip(batch.iter().map(|at| &self.made[*at].decision));
-        self.notices.extend(Rc::make_mut(&mut self.log.roster).merge(numbered));
-        batch.sort_by_key(|at| self.made[*at].decision.seen.clock);
-        for at in batch {
+    /// Logs decisions that were reported in this order. The winner's come first, and one mark lists the others.
+    fn append(&mut self, reported: &[usize], winner: Option<usize>) {
+        let (start, wins) = (self.log.position(), |at: &usize| self.made[*at].site == winner);
+        let seq = |at: &usize| {
+            let place = reported.iter().filter(|other| wins(other)).position(|other| other == at);
+            start + place.map_or(reported.len(), |place| place + 1) as u64
+        };
+        let mut numbered: Vec<_> = reported.iter().map(|at| (seq(at), *at)).collect();
+        if self.omission == Some(Omission::ReportOrder) {
+            numbered.sort_by_key(|(seq, _)| *seq);
+        }
+        for (seq, at) in numbered {
             let Made { decision, knew, .. } = &*self.made[at];
+            self.notices.extend(Rc::make_mut(&mut self.log.roster).merge(seq, decision));
             let refused = self.reference.fold(at, *knew, &decision.author, decision.acts.iter().collect());
             self.refused.extend(refused.into_iter().map(|act| (decision.entry, act)));
             self.log.decisions |= 1 << at;
