@@ -2,10 +2,12 @@
 """Runs the checks that are too slow for every change, beginning with those that have not passed for longest.
 
 Results are kept in the cache, so the next run continues where this one has stopped. Each run draws a new seed, unless CONCORDAT_SEED is set.
+A check that has failed keeps its seed until it passes with it.
 """
 
 import argparse
 import json
+import math
 import os
 import random
 import subprocess
@@ -37,7 +39,7 @@ class Result:
     passed_at: float = 0
     minutes: float | None = None
     skips: int = 0
-    # Of the last run, if that has failed.
+    # Of a run that has failed, until the check passes with that seed.
     failed_commit: str = ""
     failed_seed: str = ""
 
@@ -88,13 +90,17 @@ CHECKS = [
 ]
 
 
+def minutes_needed(check: Check, results: dict[str, Result]) -> int:
+    return math.ceil(results.get(check.name, Result()).minutes or check.minutes)
+
+
 def next_check(checks: list[Check], results: dict[str, Result], commit: str, minutes_left: float) -> Check | None:
     """The check that has not passed for longest and fits. One that has already failed at this commit must not use up every budget."""
 
     def result(check: Check) -> Result:
         return results.get(check.name, Result())
 
-    fitting = [check for check in checks if (result(check).minutes or check.minutes) <= minutes_left]
+    fitting = [check for check in checks if minutes_needed(check, results) <= minutes_left]
     return min(fitting, key=lambda check: (result(check).failed_commit == commit, result(check).passed_at), default=None)
 
 
@@ -130,19 +136,21 @@ def current_commit() -> str:
     return git("rev-parse", "--short=8", "HEAD") + ("+" if git("status", "--porcelain") else "")
 
 
-def run(check: Check, commit: str, seed: str) -> bool:
-    print(f"\n=== {check.name}: CONCORDAT_SEED={seed} {check.command}", flush=True)
+def run(check: Check, commit: str, new_seed: str, failures: str) -> bool:
     begun, result = time.monotonic(), load().get(check.name, Result())
+    seed = os.environ.get("CONCORDAT_SEED") or result.failed_seed or new_seed
+    print(f"\n=== {check.name}: CONCORDAT_SEED={seed} {check.command}", flush=True)
     with tempfile.NamedTemporaryFile("r") as skips:
         # Without MAKEFLAGS, because `make nightly ARGS=...` would pass its ARGS on to the targets.
         env = {name: value for name, value in os.environ.items() if name not in ("MAKEFLAGS", "ARGS")}
-        env |= {"CONCORDAT_SEED": seed, "TEST_REPORT": skips.name}
+        env |= {"CONCORDAT_SEED": seed, "TEST_REPORT": skips.name, "TEST_FAILURES": failures}
         # The first check may have to build everything.
         limit = f"{3 * check.minutes + 60:.0f}"
         passed = subprocess.run(["scripts/attempt.sh", check.name, limit, "bash", "-c", check.command], cwd=ROOT, env=env, check=False).returncode == 0
         skipped = sorted({line.strip() for line in skips})
     if passed:
-        result = Result(commit, time.time(), (time.monotonic() - begun) / 60, len(skipped))
+        failure = (result.failed_commit, result.failed_seed) if result.failed_seed != seed else ("", "")
+        result = Result(commit, time.time(), (time.monotonic() - begun) / 60, len(skipped), *failure)
     else:
         result.failed_commit, result.failed_seed = commit, seed
     store(check.name, result)
@@ -164,16 +172,17 @@ def main() -> int:
         print(json.dumps(names) if options.list else table(load()))
         return 0
 
-    seed = os.environ.get("CONCORDAT_SEED") or str(random.randrange(2, 1 << 30))
-    end = time.monotonic() + 60 * options.minutes
+    seed, begun = str(random.randrange(2, 1 << 30)), time.monotonic()
     waiting = [check for check in CHECKS if check.name in (options.checks or names)]
     failed = False
-    while check := next_check(waiting, load(), current_commit(), (end - time.monotonic()) / 60):
-        waiting.remove(check)
-        failed |= not run(check, current_commit(), seed)
-    print(f"\n{table(load())}")
+    with tempfile.NamedTemporaryFile("r", errors="replace") as failures:
+        while check := next_check(waiting, load(), current_commit(), options.minutes - (time.monotonic() - begun) // 60):
+            waiting.remove(check)
+            failed |= not run(check, current_commit(), seed, failures.name)
+        print(f"{failures.read()}\n{table(load())}")
     if waiting:
-        print(f"\nThe time was too short for: {', '.join(check.name for check in waiting)}.")
+        needs = ", ".join(f"{check.name} ({minutes_needed(check, load())})" for check in waiting)
+        print(f"\nThe time was too short for these checks, each with the minutes that it needs: {needs}.")
     return int(failed)
 
 

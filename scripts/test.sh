@@ -13,14 +13,15 @@ if [[ $words =~ \ (-p|--package)[\ =] ]]; then packages=(-p concordat-features);
 read -ra settings <<<"${QUICK:+$UNOPTIMIZED}"
 packages+=("${settings[@]}")
 
-doc_tests() { "${cargo[@]}" test --locked --no-fail-fast "${packages[@]}" "$@"; }
+doc_tests=("${cargo[@]}" test --locked --no-fail-fast "${packages[@]}")
 if [[ $words == *" --doc "* ]]; then
-  doc_tests "$@"
+  "${doc_tests[@]}" "$@"
   exit
 fi
 
 # Cargo does not know that the tests in `processes` and `real` start the programs of other packages.
-if [[ ! $words =~ \ (-p|--package|--lib|--test)[\ =] || ($words != *" --lib "* && $words =~ testbed|integration|processes|real) ]]; then
+if [[ ! $words =~ \ (-p|--package|--lib|--test)[\ =] || (($words != *" --lib "* || $words =~ \ --test[\ =]) &&
+  $words =~ testbed|integration|processes|real) ]]; then
   "${cargo[@]}" build --locked --workspace "${settings[@]}" --bin ordering-service --bin mls-gateway --bin mls-client --bin concordat-certs
 fi
 
@@ -50,9 +51,10 @@ fi
 
 failed=0
 "$nextest" nextest run --locked --profile "$profile" "${packages[@]}" "${options[@]}" "$@" || failed=1
-[[ ! -f $results ]] || scripts/junit.py "$results" || failed=1
+# A failed build leaves no results, and neither does a run that only builds or explains.
+[[ ! -f $results && ($failed == 1 || $words =~ \ (--no-run|--help|-h)\ ) ]] || scripts/junit.py "$results" || failed=1
 if (($# == 0)); then
-  doc_tests --doc || failed=1
+  scripts/attempt.sh "doc tests" 30 "${doc_tests[@]}" --doc || failed=1
   tail -n +1 -f --pid "$chart" "$chart_log"
   wait "$chart" || failed=1
 fi

@@ -1,7 +1,9 @@
 """Shows that the scripts behind the checks fail when they should. Each test runs copies of them in an empty folder."""
 
+import fcntl
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 import unittest
@@ -9,6 +11,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 COPIED = [
+    ".ci/run",
     ".config/last-release",
     "CHANGELOG.md",
     "helm/e2e/here",
@@ -19,6 +22,7 @@ COPIED = [
     "scripts/last-release.sh",
     "scripts/mirror.sh",
     "scripts/nightly.py",
+    "scripts/run.sh",
     "scripts/vectors.sh",
 ]
 
@@ -75,6 +79,38 @@ class Checks(unittest.TestCase):
         status = self.run_script("scripts/nightly.py", "--status", XDG_CACHE_HOME=str(self.root.parent)).stdout
         for row in (rf"fuzz +0 +{commit} ", rf"demo +~3 +never +FAILED at {commit} with CONCORDAT_SEED=\d+", r"search +~60 +never"):
             self.assertRegex(status, row)
+
+    def stub(self, name: str, script: str) -> None:
+        (self.root / name).write_text(f"#!/bin/sh\n{script}\n")
+        (self.root / name).chmod(0o755)
+
+    def test_a_nightly_check_keeps_the_seed_that_it_has_failed_with(self) -> None:
+        self.stub("bin/make", '[ "$CONCORDAT_SEED" != 77 ] || [ -e ../mended ]')
+        self.commit_all()
+
+        def night(**env: str) -> tuple[int, bool]:
+            result = self.run_script("scripts/nightly.py", "demo", "--minutes", "3", XDG_CACHE_HOME=str(self.root.parent), **env)
+            return result.returncode, "with CONCORDAT_SEED=77" in result.stdout
+
+        self.assertEqual([night(CONCORDAT_SEED="77"), night(), night(CONCORDAT_SEED="78")], [(1, True), (1, True), (0, True)])
+        (self.root.parent / "mended").touch()
+        self.assertEqual(night(), (0, False))
+
+    def test_an_interrupted_gate_fails_and_keeps_the_copy_locked_while_a_step_runs(self) -> None:
+        resume = self.root.parent / "resume"
+        os.mkfifo(resume)
+        self.stub("scripts/doctor.sh", f"cat {resume}")
+        self.commit_all()
+        env = {"PATH": os.environ["PATH"], "XDG_CACHE_HOME": str(self.root.parent)}
+        command = ["env", "--default-signal", ".ci/run"]
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            with self.subTest(number), subprocess.Popen(command, cwd=self.root, env=env, stdout=subprocess.PIPE, text=True) as gate:
+                # Opening the pipe waits for the first step, and closing it ends that step.
+                with resume.open("w"), (self.root.parent / "concordat/checkout.lock").open() as lock:
+                    gate.send_signal(number)
+                    self.assertRaises(BlockingIOError, fcntl.flock, lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                self.assertIn("=== Failed", gate.communicate()[0].splitlines()[-1])
+                self.assertEqual(gate.returncode, 128 + number)
 
     def test_the_copy_of_a_checkout_has_its_changes_and_nothing_else(self) -> None:
         for name in ("same", "changed", "deleted"):

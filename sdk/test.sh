@@ -6,6 +6,8 @@
 # Installs what else is missing, as root on Debian; elsewhere it says what that is.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/test"
+# As in scripts/run.sh, so that one commit gets one answer.
+export CONCORDAT_SEED=${CONCORDAT_SEED:-1}
 
 slow=(test_scenarios test_layouts test_swift test_android)
 [ "${1:-}" != --no-scenarios ] || { slow=() && shift; }
