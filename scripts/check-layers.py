@@ -1,14 +1,25 @@
 #!/usr/bin/env python3
-"""Rejects an import that points upwards in the client's layers (docs/internals/architecture.md). Usage: check-layers.py [SOURCE_FOLDER]"""
+"""Rejects an import that points upwards in the layers of the client, the gateway or the node (docs/internals/architecture.md)."""
 
 import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-# From the bottom. A module may use those before it, and neither those after it nor the others of its own row.
-LAYERS = [["limits", "runtime", "text"], ["model"], ["intents", "transport"], ["store"], ["groups"], ["client"], ["dimls"], ["app"], ["cli", "main"]]
-LEVELS = {module: level for level, modules in enumerate(LAYERS) for module in modules}
+ROOT = Path(__file__).resolve().parents[1]
+# From the bottom, with commas between the layers. A module may use those before it, and neither those after it nor the others of its own layer.
+LAYERS = {
+    "sdk/rust/src": "limits runtime text, model, intents transport, store, groups, client, dimls, app, cli main",
+    "mls-gateway/src": """
+        limits status wire, grpc mls, attachments error metrics store,
+        cluster identity quota wakeups, admission fanout relay validation, access heartbeat paths, directory readiness catalogue,
+        demls dimls revocations, delivery, files waker,
+        api relay_api site_admin web, secured server, settings restore, cli, main""",
+    "ordering-service/src": """
+        limits types feature_level, catalogue command refusals, client_scope storage, hub metrics raft, config error placement, watchers,
+        node, consensus rollback, cells eviction upgrade, branches erasure retention status, cluster, backup,
+        api settings, server, cli dev, main""",
+}
 NOT_CODE = re.compile(r'//[^\n]*|r#".*?"#|b?\'(?:[^\'\\]|\\.)\'|"(?:[^"\\]|\\.)*"', re.DOTALL)
 TOKEN = re.compile(r"\w+|::|\S")
 
@@ -61,22 +72,23 @@ def reexports(lib: Path) -> dict[str, str]:
     return {path[-1]: path[0] for path in paths}
 
 
-def violations(source: Path) -> Iterator[str]:
+def violations(source: Path, layers: list[str]) -> Iterator[str]:
+    levels = {module: level for level, modules in enumerate(layers) for module in modules.split()}
     origins = reexports(source / "lib.rs")
     for file in sorted(set(source.rglob("*.rs")) - {source / "lib.rs"}):
         module = [part for part in file.relative_to(source).with_suffix("").parts if part != "mod"]
-        if module[0] not in LEVELS:
+        if module[0] not in levels:
             yield f"{file}: `{module[0]}` is in no layer; add it to LAYERS in scripts/check-layers.py"
         # The program is a crate of its own, and sees only the public API.
-        elif module[0] not in LAYERS[-1]:
+        elif module[0] not in layers[-1].split():
             for path in used(file, module):
                 target = origins.get(path[0], path[0])
-                if target == "*" or (target != module[0] and LEVELS.get(target, -1) >= LEVELS[module[0]]):
+                if target == "*" or (target != module[0] and levels.get(target, -1) >= levels[module[0]]):
                     yield f"{file}: `{module[0]}` uses crate::{'::'.join(path)} of `{target}`; move what both need to a lower layer"
 
 
 def main() -> int:
-    found = list(violations(Path(sys.argv[1] if sys.argv[1:] else Path(__file__).parents[1] / "sdk/rust/src")))
+    found = [line for source, layers in LAYERS.items() for line in violations(ROOT / source, layers.split(","))]
     for line in found:
         print(line, file=sys.stderr)
     return int(bool(found))

@@ -167,6 +167,9 @@ class Checks(unittest.TestCase):
     def test_an_upward_import_fails_however_it_is_written(self) -> None:
         source = self.root / "sdk/rust/src"
         (source / "store").mkdir(parents=True)
+        for server in ("mls-gateway", "ordering-service"):
+            (self.root / server / "src").mkdir(parents=True)
+            (self.root / server / "src/lib.rs").touch()
         (source / "lib.rs").write_text("pub use client::{Client, run::{self as running}};\npub use model::{Id, error::{self, Error}};\n")
 
         def passes(code: str) -> bool:
@@ -179,6 +182,10 @@ class Checks(unittest.TestCase):
             self.assertTrue(passes(code), code)
         for code in ("use crate::{Id, app::{App as A}};", "use crate::Client;", "fn f() { crate::client::f() }", "use super::super::app;", "use crate::*;"):
             self.assertFalse(passes(code), code)
+        for name, code in (("mls-gateway/src/store.rs", "use crate::demls::Group;"), ("ordering-service/src/storage.rs", "use crate::node::Node;")):
+            (self.root / name).write_text(f"{code}\nfn last() {{}}\n")
+            self.assertFalse(passes(""), name)
+            (self.root / name).unlink()
 
     def test_the_table_of_outages_has_a_row_for_everything_and_for_nothing_else(self) -> None:
         for folder in ("docs/operate", "docs/reference", "helm/concordat/alerts", "proto/concordat/gateway"):

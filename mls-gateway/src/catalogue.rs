@@ -8,9 +8,9 @@ use tokio::sync::watch;
 
 use crate::{
     cluster::{Cluster, modes::Mode},
-    demls::Store,
     limits::CELL_METRICS_INTERVAL,
     metrics,
+    store::Store,
 };
 
 /// Stores each new catalogue. Never returns.

@@ -17,21 +17,15 @@ use futures::{
 use http::{HeaderValue, Request, Response};
 use hyper::body::{Body as HttpBody, Frame};
 use service_kit::keepalive::IDLE_INTERVAL;
-use tokio::{
-    sync::watch,
-    time::{Instant, Sleep, sleep},
-};
+use tokio::time::{Instant, Sleep, sleep};
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Status, body::Body};
 use tower::{Layer, Service};
 
-use crate::admission::Connection;
+use crate::admission::{Beats, Connection};
 
 /// The default of `--heartbeat-seconds`.
 pub const HEARTBEAT_SECONDS: u32 = IDLE_INTERVAL.as_secs() as u32;
-
-/// Tells the streams of one connection to send a heartbeat.
-pub(crate) type Beats = watch::Sender<()>;
 
 /// Streams that wait for events. `SubmitStream` is not among them: its callers may take each response for the answer to a request, and a
 /// quiet one that is cut has nothing under way.

@@ -397,6 +397,8 @@ pub(crate) const RELAY_RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) const RELAY_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command that is passed on may take.
 pub(crate) const RELAY_FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a request about an attachment that is passed on. Longer than a node waits for a store.
+pub(crate) const FILE_FORWARD_TIMEOUT: Duration = Duration::from_secs(70);
 /// How long changes are gathered before others are told of them.
 pub(crate) const RELAY_DIGEST_PAUSE: Duration = Duration::from_millis(20);
 /// How often the log is asked for from a gateway that reaches a quorum, while this one reaches none.

@@ -7,7 +7,7 @@ use group_log::fork::Mode;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use service_kit::metrics::{ABSENT, Series};
 
-use crate::mls::MessageKind;
+use crate::{mls::MessageKind, status::Snapshot};
 
 service_kit::metrics! {
     SUBMISSIONS = Counter "concordat_gateway_submissions_total", "Submissions by kind and outcome";
@@ -161,7 +161,7 @@ pub(crate) fn line_bytes() -> [Counter; 2] {
     ["in", "out"].map(|direction| counter!(LINE_BYTES, "direction" => direction))
 }
 
-pub(crate) fn status(status: &crate::demls::Snapshot) {
+pub(crate) fn status(status: &Snapshot) {
     gauge!(BACKLOG_ENTRIES).set(status.backlog_entries as f64);
     gauge!(BACKLOG_BYTES).set(status.backlog_bytes as f64);
     gauge!(BACKLOG_AGE).set(status.backlog_age_seconds as f64);

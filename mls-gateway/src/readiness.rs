@@ -9,9 +9,9 @@ use service_kit::{admin::Readiness, clock::ticker, shutdown::Drain};
 
 use crate::{
     cluster::{Cluster, Uniqueness, modes::Mode},
-    demls::Store,
     limits::MODE_TICK,
     metrics,
+    store::Store,
 };
 
 /// Between two looks at the disk.

@@ -13,9 +13,9 @@ use tonic::transport::Endpoint;
 
 use crate::{
     cluster::despite_restores,
-    demls::{Store, StoreError},
     limits::{NODES_MAX, SITE_RESTORE_PROBE, SITE_RETRY_PAUSE},
     server::Parts,
+    store::{Store, StoreError},
 };
 
 /// Where the copies would be read from.

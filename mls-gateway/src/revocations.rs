@@ -21,7 +21,6 @@ use service_kit::admin::Readiness;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    demls::{Relay, Store, StoreError},
     directory::Directory,
     identity::Restrictions,
     limits::{
@@ -29,6 +28,8 @@ use crate::{
         RESTRICTIONS_AT_START, RETRY_PAUSE_MAX,
     },
     metrics,
+    relay::Relay,
+    store::{Store, StoreError},
 };
 
 /// How often a gateway asks its neighbours.

@@ -28,23 +28,27 @@ use crate::{
     cluster::{Cluster, Identity},
     delivery::Delivery,
     demls::{
-        CertificateExpiry, Paths, Registry, Relay, RelayApi, RetentionConfig, Store, StoreError, Times,
-        deliver_salvaged, listen_to_peers, serve_relay, watch_status,
+        CertificateExpiry, Registry, RetentionConfig, Times, deliver_salvaged, listen_to_peers, watch_status,
     },
     dimls::{DimlsApi, DimlsParts, DimlsStartError, Exchange},
     directory::{Directory, SiteDirectory},
     fanout::Fanout,
-    files::{Files, FilesConfig, FilesLayer},
+    files::{Files, FilesConfig, FilesLayer, LaterFiles},
     grpc,
     heartbeat::HeartbeatLayer,
     identity::{Authenticator, Devices, KeyRefreshLayer, Restrictions, TrustMetadata},
     limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, SCRUB_INTERVAL, SHUTDOWN_DEADLINE},
     metrics,
+    paths::Paths,
     quota::{Meter, Quotas},
     readiness::{watch_cluster, watch_storage},
+    relay::Relay,
+    relay_api::{RelayApi, serve_relay},
     revocations,
+    store::{Store, StoreError},
     validation::Validator,
-    wakeups::{Waker, WakeupParts, Wakeups},
+    waker::Waker,
+    wakeups::{WakeupParts, Wakeups},
     web::{BrowserCorsLayer, Pages, cors},
 };
 
@@ -273,6 +277,7 @@ impl Gateway {
             clock: Arc::clone(&parts.clock),
         });
         tasks.push(spawn(revocations::follow(&readiness, Arc::clone(&directory), store.clone())));
+        let later_files = LaterFiles::default();
         let demls = match (parts.demls, store) {
             (Some(demls), Some(store)) => {
                 let (bound, cluster_id) =
@@ -296,14 +301,17 @@ impl Gateway {
                 tasks.push(looking);
                 tasks.push(spawn(deliver_salvaged(Arc::downgrade(&registry))));
                 tasks.push(spawn(bind(store, Arc::clone(&cluster), bound, drain.clone())));
+                let files = later_files.clone();
                 tasks.push(spawn(watch_status(
                     Arc::downgrade(&registry),
                     clock(),
                     parts.certificate_expiry,
                     site,
+                    move || files.get().and_then(|files| files.backlog()).unwrap_or_default(),
                     parts.keeps_outdated_copies,
                 )));
-                start_relay(demls, &registry, local, mesh, &network, &drain, &mut tasks)?;
+                let files = later_files.clone();
+                tasks.extend(start_relay(demls, &registry, local, files, mesh, &network, &drain)?);
                 Some(registry)
             }
             _ => None,
@@ -353,6 +361,7 @@ impl Gateway {
         }
         let files = parts.files.map(|config| Files::start(&config, Arc::clone(&delivery)));
         let (files, serving_files) = files.transpose().map_err(StartError::Files)?.unzip();
+        files.iter().for_each(|files| later_files.set(files));
         tasks.extend(serving_files);
         let api = Api { delivery, listeners: Arc::default() };
         let (address, admin_address) =
@@ -508,22 +517,22 @@ fn start_relay(
     parts: DemlsParts,
     registry: &Arc<Registry>,
     site: Option<Arc<SiteDirectory>>,
+    files: LaterFiles,
     mesh: Option<Exchange>,
     network: &SharedNetwork,
     drain: &Drain,
-    tasks: &mut Vec<AbortOnDropHandle<()>>,
-) -> Result<(), StartError> {
+) -> Result<Vec<AbortOnDropHandle<()>>, StartError> {
     let relay = Arc::clone(&registry.paths().relay);
     let address = parts.relay.as_ref().map(|relay| relay.local_addr().to_string()).unwrap_or_default();
     let network = parts.network.as_ref().unwrap_or(network);
     let peers = listen_to_peers(&relay, registry, &parts.peers, network, &address);
-    tasks.extend(peers.map_err(StartError::Peer)?);
+    let mut tasks = peers.map_err(StartError::Peer)?;
     if let Some(incoming) = parts.relay {
-        let api = RelayApi::new(relay, Arc::clone(registry), site, address, drain.clone());
+        let api = RelayApi::new(relay, Arc::clone(registry), site, files, address, drain.clone());
         let (served, drain) = (serve_relay(incoming, api, mesh, parts.gatekeeper), drain.clone());
         tasks.push(spawn(async move { log_end("the relay", served.await, &drain) }));
     }
-    Ok(())
+    Ok(tasks)
 }
 
 /// Records in the storage which cluster the gateway belongs to, then tells the relay.

@@ -14,7 +14,7 @@ use tonic::Extensions;
 
 use crate::{
     command::{Principal, Spec},
-    error::refused,
+    refusals::refused,
 };
 
 /// Stands for any characters in the ids of clients, and for all gateways that are named nowhere.

@@ -6,7 +6,7 @@ use group_log::Retention;
 use serde::{Deserialize, Serialize};
 
 pub use crate::{
-    cells::CellName,
+    catalogue::CellName,
     raft::{compaction::Compaction, timing::Profile},
 };
 use crate::{

@@ -13,11 +13,12 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     consensus::{linearize, propose},
     error::ApiError,
-    feature_level::{self, MEMBERSHIP},
+    feature_level::MEMBERSHIP,
     limits,
     node::{Node, blocking},
     raft::{peer::Complaints, shard::SharedShard},
     types::{DIRECTORY, ShardId},
+    upgrade,
 };
 
 /// Works off the directory's queue of departures in the shards that this node leads, until `stop`.
@@ -57,11 +58,11 @@ async fn forget_in(node: &Arc<Node>, shard: &SharedShard) -> Result<(), ApiError
         if devices.is_empty() {
             return Ok(());
         }
-        if !feature_level::is_active(shard, node.rules) {
-            feature_level::raise(node, shard).await;
+        if !upgrade::is_active(shard, node.rules) {
+            upgrade::raise(node, shard).await;
         }
         // By the directory's level, because only the newer command spares the successor of a replaced device.
-        let command = match feature_level::is_active(node.shards()?.directory(), MEMBERSHIP) {
+        let command = match upgrade::is_active(node.shards()?.directory(), MEMBERSHIP) {
             true => command::Command::ForgetDevices(ForgetDevices { devices, restarts: false }),
             false => command::Command::ForgetDevice(devices.swap_remove(0)),
         };

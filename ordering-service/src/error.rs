@@ -15,6 +15,7 @@ use crate::{
         identity::Stranger, peer::PeerError, receipts::ROLLED_BACK_KEY, shard::Stopped, shards::StartError,
         wire::Malformed,
     },
+    refusals::refused,
     storage::StorageError,
     types::{NodeId, ShardId},
 };
@@ -70,39 +71,6 @@ pub enum ApiError {
         "{what} did not finish within {limit:?}; it may still succeed: check the status, then repeat the call if needed"
     )]
     Unfinished { what: String, limit: Duration },
-}
-
-/// A refusal with a reason of the log's API.
-pub(crate) fn refused(reason: Reason, message: impl Into<String>) -> Refused {
-    Refused { reason: reason.into(), message: message.into(), metadata: Default::default() }
-}
-
-/// This node does not store the shard, so it cannot say what exists there.
-pub(crate) fn wrong_shard(shard: ShardId) -> Refused {
-    let mut refused = refused(
-        Reason::WrongShard,
-        format!("this node does not store shard {shard}: ask a node of that shard's cell"),
-    );
-    refused.metadata.insert("shard".into(), shard.to_string());
-    refused
-}
-
-/// A refusal that names a bound.
-pub(crate) fn too_large(what: &str, limit: usize, got: usize) -> Refused {
-    let mut refused =
-        refused(Reason::TooLarge, format!("{what} is {got} long, the limit is {limit}: send less"));
-    refused.metadata.insert("limit".into(), limit.to_string());
-    refused.metadata.insert("got".into(), got.to_string());
-    refused
-}
-
-/// A refusal that says what was expected and what came.
-pub(crate) fn malformed(what: &str, expected: &str, got: impl ToString) -> Refused {
-    let got = got.to_string();
-    let mut refused = refused(Reason::Malformed, format!("{what} must be {expected}, got {got}"));
-    refused.metadata.insert("expected".into(), expected.into());
-    refused.metadata.insert("got".into(), got);
-    refused
 }
 
 impl From<Refused> for ApiError {
@@ -194,6 +162,7 @@ mod tests {
     use service_kit::status::StatusFacts;
 
     use super::*;
+    use crate::refusals::too_large;
 
     #[test]
     fn a_refusal_becomes_a_status_with_its_reason_and_facts() {

@@ -4,12 +4,6 @@
 //! something differently keeps the old behaviour until the leader has heard from every member that it knows the new level, and has
 //! written that to the log (`concordat.ordering.v1.UseRules`). The newest level is [`NEWEST_RULES`](crate::types::NEWEST_RULES).
 
-use std::sync::atomic::Ordering;
-
-use concordat_proto::ordering::v1::{Command, UseRules, command};
-
-use crate::{consensus::propose, node::Node, raft::shard::Shard};
-
 /// KeyPackages are handed out only within their lifetime, and one of last resort is kept for each cipher suite.
 pub(crate) const KEY_PACKAGE_LIFETIMES: u32 = 1;
 /// Commits that no member can process are voided.
@@ -58,27 +52,3 @@ pub(crate) const EARLIER_ANSWERS: u32 = 12;
 pub(crate) const RESYNCS_WHILE_OWED: u32 = 13;
 /// A client is notified once for each group that it has not muted, and can register at APNs and FCM.
 pub(crate) const PUSH_TOPICS: u32 = 14;
-
-/// Whether a shard is at `level` or above. The level never decreases.
-pub(crate) fn is_active(shard: &Shard, level: u32) -> bool {
-    let known = || shard.feature_level.load(Ordering::Relaxed) >= level;
-    known() || {
-        shard.feature_level.store(shard.reader().rules().unwrap_or_default(), Ordering::Relaxed);
-        known()
-    }
-}
-
-/// Raises a shard that this node leads to the newest level that all its members know. A shard must not stay below that until the last node
-/// is upgraded: gateways take what one shard can do for what all can.
-pub(crate) async fn raise(node: &Node, shard: &Shard) {
-    let membership = shard.reader().membership();
-    let others = membership.nodes().filter(|(id, _)| **id != node.identity.node_id);
-    let rules = others.map(|(id, _)| node.reach.rules(*id)).fold(node.rules, u32::min);
-    // A shard that is added while a member is down must not start below what the catalogue has required of all nodes.
-    let rules = if node.catalogue().is_some() { rules.max(CELLS) } else { rules };
-    if !is_active(shard, rules) {
-        let newer = command::Command::UseRules(UseRules { rules });
-        // On failure the shard stays at its level, and the next submission tries again.
-        let _ = propose(node, shard, Command { command: Some(newer) }).await;
-    }
-}

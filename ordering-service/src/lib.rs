@@ -1,7 +1,7 @@
 //! The cluster that agrees on the order of every group's log: Raft, with its log in segment files and its state in RocksDB.
 //!
 //! A process is one [`server::Running`] node. `raft` replicates, [`storage`] keeps, `api` serves gateways, operators and peers,
-//! `cluster` forms clusters and changes them, `placement` judges where leaders belong, `quorum` tells whether a quorum answers. [`dev`]
+//! `cluster` forms clusters and changes them, `placement` judges where leaders belong, [`node`] holds what they share. [`dev`]
 //! runs several nodes in one process.
 
 // Only programs, demos and tests use this library.
@@ -9,12 +9,12 @@
 
 mod api;
 mod branches;
+mod catalogue;
 mod cells;
 mod client_scope;
 mod cluster;
 mod command;
 mod consensus;
-mod disk_pressure;
 mod erasure;
 mod error;
 mod eviction;
@@ -22,11 +22,12 @@ mod feature_level;
 mod hub;
 mod limits;
 mod placement;
-mod quorum;
 mod raft;
+mod refusals;
 mod retention;
 mod rollback;
 mod settings;
+mod upgrade;
 mod watchers;
 
 pub mod backup;

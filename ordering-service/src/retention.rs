@@ -21,10 +21,11 @@ use crate::{
     config::RetentionConfig,
     consensus::propose,
     error::ApiError,
-    feature_level, limits, metrics,
+    limits, metrics,
     node::{Node, blocking},
     raft::shard::{Shard, SharedShard},
     storage::{ShardReader, StorageError},
+    upgrade,
 };
 
 /// A group, and the last entry of it that is to go.
@@ -134,8 +135,8 @@ async fn look(node: &Arc<Node>, shard: &SharedShard, idle: bool) -> Result<Optio
     let leads = || shard.view().leader == Some(node.identity.node_id);
     if leads() {
         // Otherwise the next submission raises the level, but full disks take none.
-        if node.config.keeping.is_limited() && !feature_level::is_active(shard, node.rules) {
-            feature_level::raise(node, shard).await;
+        if node.config.keeping.is_limited() && !upgrade::is_active(shard, node.rules) {
+            upgrade::raise(node, shard).await;
         }
         erase_deleted(node, shard).await?;
     }

@@ -33,11 +33,11 @@ use crate::{
         admin::AdminApi, callers::of_own_cluster, ordering::OrderingApi, peers::PeersApi,
         prefix::prefix_first, probe::ProbeApi, submit::Admission,
     },
-    backup, branches,
-    cells::{self, restored},
+    branches, cells,
     cluster::{
         admit, hold,
         leaders::{self, hand_over_all},
+        regions::{self, restored},
         scale,
     },
     config::Config,
@@ -47,7 +47,7 @@ use crate::{
         self, APPLY_LAG, CLOCK_AHEAD_SECONDS, LAST_LOG_INDEX, OLDER_GATEWAYS, PEERS_AWAY, PEERS_REACHABLE,
         PURGED_INDEX,
     },
-    node::Node,
+    node::{Node, backup_age},
     raft::{compaction, shards::StartError},
     retention, rollback,
     status::why_not_ready,
@@ -190,7 +190,7 @@ impl Running {
 
     fn run(&mut self, listeners: Listeners) {
         let (node, end) = (self.node.clone(), self.end.clone());
-        backup::age::load(&node);
+        backup_age::load(&node);
         let (nodes, own) = (node.clone(), node.clone());
         let reach = node.reach.clone().run(
             node.peers.clone(),
@@ -224,7 +224,7 @@ impl Running {
         self.tasks.spawn(crate::erasure::forget_departed(node.clone(), end.clone()));
         self.tasks.spawn(crate::erasure::scrub(node.clone(), end.clone()));
         self.tasks.spawn(crate::erasure::erase_left_shards(node.clone(), end.clone()));
-        self.tasks.spawn(cells::moves::run(node.clone(), end.clone()));
+        self.tasks.spawn(regions::moves::run(node.clone(), end.clone()));
         self.tasks.spawn(leaders::run(node.clone(), end.clone()));
         if let Some(join) = node.config.join.clone() {
             self.tasks.spawn(admit::ask(node.clone(), join, end.clone()));

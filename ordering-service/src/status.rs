@@ -15,11 +15,12 @@ use concordat_proto::ordering::v1::{
 
 use crate::{
     cells,
-    error::{ApiError, too_large},
+    error::ApiError,
     limits,
     node::Node,
     placement::Outlook,
     raft::{shard::Shard, shards::Shards},
+    refusals::too_large,
     storage::{log::digest::Digest, types::Membership},
     types::NodeId,
 };

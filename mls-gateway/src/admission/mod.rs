@@ -18,7 +18,7 @@ use http::{HeaderMap, Request, Response};
 use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::{Layer, Service};
 
-pub(crate) use self::pacing::{Connection, paced};
+pub(crate) use self::pacing::{Beats, Connection, paced};
 use self::{calls::Call, messages::Account, refusals::Answering};
 use crate::{
     error::GatewayError,

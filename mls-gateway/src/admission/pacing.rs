@@ -19,10 +19,14 @@ use service_kit::{
     keepalive::{KeepAlive, Side},
     net::{Incoming, PeerInfo},
 };
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    sync::watch,
+};
 use tonic::transport::server::Connected;
 
-use crate::heartbeat::Beats;
+/// Tells the streams of one connection to send a heartbeat.
+pub(crate) type Beats = watch::Sender<()>;
 
 /// One TLS record.
 const STEP_BYTES: usize = 16 * 1024;

@@ -18,7 +18,8 @@ use crate::{
     cluster::Final,
     error::GatewayError,
     limits::{DIRECTORY_SHARD, WAKEUP_AUTH_BYTES, WAKEUP_ENDPOINT_BYTES_MAX},
-    wakeups::{Told, acknowledge, is_endpoint, public_key},
+    waker::acknowledge,
+    wakeups::{Told, is_endpoint, public_key},
 };
 
 impl Api {

@@ -16,9 +16,10 @@ use tokio::time::sleep;
 use super::Delivery;
 use crate::{
     cluster::Final,
-    demls::{Group, Registry, StoredEntry},
+    demls::{Group, Registry},
     error::GatewayError,
     limits::{DIRECTORY_SHARD, REPORTS_AT_ONCE, SITE_RETRY_PAUSE, SITE_RETRY_PAUSE_MAX},
+    store::StoredEntry,
 };
 
 impl Delivery {

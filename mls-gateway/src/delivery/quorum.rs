@@ -10,8 +10,8 @@ use group_log::GroupId;
 use super::Delivery;
 use crate::{
     cluster::{Decided, Final},
-    demls::Paths,
     error::GatewayError,
+    paths::Paths,
     wakeups::News,
 };
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use group_log::{EntryId, EntryKind};
 
-use super::store::{Dequeued, GroupRows, Queued, StoreError};
+use crate::store::{Dequeued, GroupRows, Queued, StoreError};
 
 /// The entries that the log does not record yet. Positions are arrival numbers.
 #[derive(Debug, Default)]

@@ -11,12 +11,12 @@ use group_log::{
 use super::{
     group::{Core, Group, GroupError},
     states::{Handshake, LookError, Looked, States},
-    store::{Queued, StoreError},
 };
 use crate::{
     error::GatewayError,
     limits::{BRANCH_BYTES_PER_GROUP_MAX, SEQUENCER_PAUSE},
     mls::{self, MessageKind, ParseError, Problem},
+    store::{Queued, StoreError},
 };
 
 /// An entry of the tree and where it hangs.

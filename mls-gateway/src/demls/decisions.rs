@@ -3,7 +3,7 @@
 
 use group_log::fork::Mode;
 
-use super::store::Seat;
+use crate::store::Seat;
 
 /// What decides where a submission goes.
 #[derive(Clone, Copy, Debug)]

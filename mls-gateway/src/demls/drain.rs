@@ -19,10 +19,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{
     fitting::{FRAMING_BYTES, divide},
     group::Group,
-    path::Paths,
     reporting::unexpected,
     status::Status,
-    store::{Seat, StoreError},
 };
 use crate::{
     cluster::{Final, Uplink},
@@ -30,6 +28,8 @@ use crate::{
     error::GatewayError,
     limits::{COMMAND_BYTES_MAX, PART_BYTES_MIN, PART_TIME, REPORT_PAUSE},
     metrics,
+    paths::Paths,
+    store::{Seat, StoreError},
 };
 
 /// Runs for as long as the group is held.

@@ -24,9 +24,8 @@ use super::{
     backlog::Backlog,
     budget::Budget,
     leaving::Usage,
-    relay::PeerState,
+    peers::PeerState,
     states::{LookError, States},
-    store::{GroupRows, Promise, Provisional, Seat, StoreError, StoredEntry},
 };
 use crate::{
     error::GatewayError,
@@ -35,6 +34,7 @@ use crate::{
         SITE_BACKLOG_BYTES_MAX, SITE_BRANCH_COMMITS_MAX,
     },
     metrics,
+    store::{GroupRows, Promise, Provisional, Seat, StoreError, StoredEntry},
 };
 
 /// Why something could not be done with a group.

@@ -14,9 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     group::{Core, Group},
-    path::Paths,
     registry::Registry,
-    store::{Seat, StoreError},
     times::Times,
 };
 use crate::{
@@ -24,6 +22,8 @@ use crate::{
     error::GatewayError,
     limits::{DEMLS_GROUPS_CROWDED, DEMLS_IDLE_CROWDED, DEMLS_SWEEP_MAX, DEMLS_SWEEP_MIN},
     metrics,
+    paths::Paths,
+    store::{Seat, StoreError},
 };
 
 /// Looks for groups that nobody uses, for as long as there is a registry.

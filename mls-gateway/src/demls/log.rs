@@ -18,11 +18,9 @@ use tokio::{sync::Notify, time::sleep};
 use super::{
     group::Group,
     omitted,
-    path::Paths,
+    peers::with_bodies,
     registry::Registry,
-    relay::with_bodies,
     retention::{keep_pruning, pass_pruned},
-    store::{StoreError, StoredEntry},
 };
 use crate::{
     cluster::{FollowedGroup, GroupSink},
@@ -32,6 +30,8 @@ use crate::{
         RELAY_LOG_PAUSE,
     },
     metrics,
+    paths::Paths,
+    store::{StoreError, StoredEntry},
     wire::payload_bytes,
 };
 
@@ -347,7 +347,7 @@ async fn with_named(
 ) -> Result<Vec<StoredEntry>, GatewayError> {
     let mut stored = Vec::with_capacity(entries.len());
     for entry in entries {
-        let names = crate::demls::relay::named(&entry)?;
+        let names = super::peers::named(&entry)?;
         let bodies = if names.is_empty() {
             Vec::new()
         } else {

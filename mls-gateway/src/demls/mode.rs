@@ -13,12 +13,14 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
     group::{Core, Group},
-    path::Paths,
     registry::Registry,
-    store::{Promise, Seat},
     times::Times,
 };
-use crate::metrics::{self, mode_name};
+use crate::{
+    metrics::{self, mode_name},
+    paths::Paths,
+    store::{Promise, Seat},
+};
 
 impl Group {
     /// The cluster counts on this gateway, and its log reaches what it promised: then it may fork.

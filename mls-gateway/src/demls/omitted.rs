@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use concordat_proto::{convert, log::v1 as pb};
 use group_log::{EntryId, EntryKind, fork::BranchEntry};
 
-use super::{group::Group, relay::named, store::StoredEntry};
-use crate::{cluster::Resumable, error::GatewayError};
+use super::{group::Group, peers::named};
+use crate::{cluster::Resumable, error::GatewayError, store::StoredEntry};
 
 /// Completes these entries and appends them. Each is appended before the line is waited for again, so a cut loses nothing.
 pub(super) async fn write(

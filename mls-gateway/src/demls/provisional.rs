@@ -10,13 +10,12 @@ use concordat_proto::{
 };
 use group_log::{GroupId, View, fork::Command};
 
-use super::{
-    group::Group,
-    registry::Registry,
-    reporting::departures_in,
+use super::{group::Group, registry::Registry, reporting::departures_in};
+use crate::{
+    cluster::Final,
+    error::GatewayError,
     store::{Promise, Provisional, Seat, StoreError, StoredEntry},
 };
-use crate::{cluster::Final, error::GatewayError};
 
 /// The seat of a gateway that may fork, and that the cluster does not count on. The first answer of the cluster says so, and the site
 /// then registers as after an eviction.

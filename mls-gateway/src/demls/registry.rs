@@ -21,11 +21,8 @@ use super::{
     group::{Core, Group, RetentionConfig},
     leaving,
     log::{self, Sink},
-    mode,
-    path::Paths,
-    reporting,
+    mode, reporting,
     status::Status,
-    store::{GroupRows, Promise, Provisional, Seat, Store, StoreError},
     times::Times,
     welcomes::Invitees,
 };
@@ -35,7 +32,9 @@ use crate::{
     error::GatewayError,
     limits::{DEMLS_GROUPS_INVITED_MAX, DEMLS_GROUPS_MAX, KINDS_MAX},
     metrics,
+    paths::Paths,
     quota::Held,
+    store::{GroupRows, Promise, Provisional, Seat, Store, StoreError},
 };
 
 /// The groups, and what is needed to take up another.

@@ -18,15 +18,15 @@ use super::{
     decisions::{Duty, Registration},
     group::{Group, GroupError},
     leaving,
-    path::Paths,
     status::Status,
-    store::{Seat, StoreError},
     times::Times,
 };
 use crate::{
     cluster::Final,
     error::GatewayError,
     limits::{DUTY_PAUSE, NO_QUORUM_RETRY_AFTER, SETTLING},
+    paths::Paths,
+    store::{Seat, StoreError},
 };
 
 /// Runs for as long as the group is held.

@@ -4,10 +4,11 @@ use concordat_proto::{convert, log::v1::CommitFacts, ordering::v1 as pb};
 use group_log::fork::{ForkView, PrunedEntry, Recorded};
 use tokio::time::{sleep, timeout};
 
-use super::{group::Group, path::Paths};
+use super::group::Group;
 use crate::{
     error::GatewayError,
     limits::{PRUNED_CHECK_MAX, PRUNED_CHECK_MIN, SITE_PRUNED_CHECK_MAX, SITE_PRUNED_CHECK_MIN},
+    paths::Paths,
 };
 
 /// Takes in what is kept of the deleted entries that follow the copy. Returns whether there were any.

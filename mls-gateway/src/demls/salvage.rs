@@ -14,11 +14,11 @@ use tokio::time::sleep;
 use super::{
     group::{Group, GroupError},
     registry::Registry,
-    store::GroupRows,
 };
 use crate::{
     error::GatewayError,
     limits::{BRANCH_PAGE_BYTES, SALVAGE_PAUSE},
+    store::GroupRows,
 };
 
 /// Opens the groups that have salvaged entries, without waiting for a client to ask for them. Returns when none are left.

@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep};
 use super::{
     branch::needs_order,
     group::{Group, GroupError},
-    path::Paths,
     states::Looked,
 };
 use crate::{
     error::GatewayError,
     limits::{RELAY_HOPS_MAX, SEQUENCER_PAUSE, SEQUENCER_TIMEOUT},
     metrics,
+    paths::Paths,
 };
 
 /// What became of a submission on a branch.

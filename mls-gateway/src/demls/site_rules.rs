@@ -10,8 +10,8 @@ use group_log::{
 use super::{
     GroupError,
     group::{Core, Group},
-    store::StoreError,
 };
+use crate::store::StoreError;
 
 impl Group {
     pub(super) async fn admit_at_site(&self, core: &Core, entry: &BranchEntry) -> Result<(), GroupError> {

@@ -15,17 +15,12 @@ use group_log::{
     },
 };
 
-use super::{
-    GroupError, Looked,
-    fitting::without_stamped_leaves,
-    group::Group,
-    states::LookError,
-    store::{StoreError, stamp_of},
-};
+use super::{GroupError, Looked, fitting::without_stamped_leaves, group::Group, states::LookError};
 use crate::{
     directory::{Directory, Reach},
     error::GatewayError,
     mls::{MessageKind, TreeView, only_concerns},
+    store::{StoreError, stamp_of},
 };
 
 impl Group {

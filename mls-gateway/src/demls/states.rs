@@ -17,10 +17,6 @@ use group_log::{
 };
 use lru::LruCache;
 
-use super::{
-    members::Leaves,
-    store::{GroupRows, StoreError},
-};
 use crate::{
     access::sets_roles,
     attachments::Basis,
@@ -33,6 +29,7 @@ use crate::{
         Problem, PublicState, SignatureCheck, Step, TreeView, admit_demls_commit, stored_group_info,
         without_state,
     },
+    store::{GroupRows, Leaves, StoreError},
     wire,
 };
 

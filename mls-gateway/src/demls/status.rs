@@ -8,58 +8,22 @@ use std::{
 
 use concordat_proto::ordering::v1::{CellShard, SiteStatus};
 use parking_lot::Mutex;
-use serde::Serialize;
 use service_kit::clock::{SharedClock, ticker};
 use tokio::time::Instant;
 
-use super::{registry::Registry, store::Contact};
+use super::registry::Registry;
 use crate::{
     directory::SiteDirectory,
     limits::{
         CONTACT_NOTE_INTERVAL, SITE_CELLS_GRACE, SITE_STATUS_PAUSE, SITE_STATUS_REPEAT, STATUS_INTERVAL,
     },
     metrics,
+    status::{AttachmentBacklog, SiteSnapshot, Snapshot},
+    store::Contact,
 };
 
 /// When the first of a gateway's certificates expires, in seconds since 1970.
 pub type CertificateExpiry = Arc<dyn Fn() -> u64 + Send + Sync>;
-
-/// The body of `/status`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Snapshot {
-    /// As `admin gateways` shows it.
-    pub gateway_id: String,
-    /// Entries that the log does not record yet, in all groups.
-    pub backlog_entries: u64,
-    pub backlog_bytes: u64,
-    /// Of the oldest one.
-    pub backlog_age_seconds: u64,
-    #[serde(flatten)]
-    pub site: Option<SiteSnapshot>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct SiteSnapshot {
-    pub line_up: bool,
-    /// Cells without a reachable quorum, although the line is up.
-    pub unreachable_cells: BTreeSet<String>,
-    /// At the rate that was measured last, if one was.
-    pub backlog_drain_seconds: Option<u64>,
-    /// What the site asks for, or less if the nodes cap it.
-    pub lease_seconds: u64,
-    pub lease_remaining_seconds: u64,
-    pub certificate_remaining_seconds: Option<u64>,
-    /// Changes of accounts that the directory does not have yet.
-    pub pending_account_changes: usize,
-    /// Groups that the cluster has not created yet.
-    pub provisional_groups: usize,
-    /// People in the site's copy of the directory, and those of them who use the site.
-    pub known_people: usize,
-    pub residents: usize,
-    #[serde(flatten)]
-    pub attachments: crate::files::Backlog,
-    pub warnings: Vec<&'static str>,
-}
 
 /// The newest [`Snapshot`].
 pub(crate) struct Status {
@@ -95,6 +59,7 @@ pub(crate) async fn watch(
     clock: SharedClock,
     certificate: Option<CertificateExpiry>,
     directory: Option<Arc<SiteDirectory>>,
+    attachments: impl Fn() -> AttachmentBacklog,
     is_restore_postponed: bool,
 ) {
     let mut ticks = ticker(STATUS_INTERVAL);
@@ -144,7 +109,7 @@ pub(crate) async fn watch(
                 provisional_groups,
                 known_people: counts.people,
                 residents: counts.residents,
-                attachments: paths.relay.files().and_then(|files| files.backlog()).unwrap_or_default(),
+                attachments: attachments(),
                 backlog_drain_seconds: uplink
                     .outbound
                     .rate()

@@ -9,13 +9,15 @@ use concordat_proto::{
 use group_log::{ChainHash, CursorError, EntryId, View, fork::Mode};
 use tokio::sync::watch;
 
-use super::{branch::PlacedEntry, group::Group, leaving::Watching, log, path::Paths, store::StoreError};
+use super::{branch::PlacedEntry, group::Group, leaving::Watching, log};
 use crate::{
     cluster::{LogReader, modes::mode_to_wire},
     error::GatewayError,
     fanout::cursor_error,
     limits::{SUBSCRIBER_READ_BYTES, SUBSCRIBER_READ_ENTRIES},
     metrics,
+    paths::Paths,
+    store::StoreError,
 };
 
 /// Which branch entries a subscriber has.

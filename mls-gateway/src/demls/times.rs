@@ -58,8 +58,8 @@ impl Default for Times {
 mod tests {
     use super::*;
     use crate::{
-        demls::path::LOOK,
         limits::{DEAFNESS_EXCUSED_MAX, RELAY_SILENCE_MAX},
+        paths::LOOK,
     };
 
     #[test]

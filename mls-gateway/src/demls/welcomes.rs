@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use super::{
     branch::PlacedEntry,
     group::{Core, Group},
-    store::StoreError,
 };
+use crate::store::StoreError;
 
 /// For each group, whom its undecided commits add and by which commit.
 #[derive(Default)]

@@ -31,10 +31,10 @@ use self::site::Request;
 pub(crate) use self::{site::SiteDirectory, verdicts::Reach};
 use crate::{
     cluster::{Cluster, Final},
-    demls::Paths,
     error::GatewayError,
     identity::Restrictions,
     limits::{DIRECTORY_COPY_AFTER, DIRECTORY_SHARD, READ_DEADLINE, SITE_READ_DEADLINE},
+    paths::Paths,
 };
 
 const UNEXPECTED: GatewayError = GatewayError::Protocol("an outcome that does not match the command");

@@ -26,10 +26,8 @@ use super::{
     refusal::Refusal,
     store::Store,
 };
-use crate::cluster::FilesClient;
+use crate::{cluster::FilesClient, limits::FILE_FORWARD_TIMEOUT};
 
-/// Longer than a node waits for a store.
-pub(crate) const FORWARD_TIMEOUT: Duration = Duration::from_secs(70);
 const NODES_TRIED: usize = 3;
 const OFFER_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a node has turned out to be too old.
@@ -90,7 +88,7 @@ impl Files {
             other => matches!(other, Some(Request::Read(_))),
         };
         if let Some(site) = self.site.as_ref().filter(|_| has_data) {
-            let turn = timeout(FORWARD_TIMEOUT, site.neighbours_turn()).await;
+            let turn = timeout(FILE_FORWARD_TIMEOUT, site.neighbours_turn()).await;
             turn.map_err(|_| Status::unavailable("messages occupy the uplink"))?;
         }
         self.forward_to_node(forward).await.map_err(|_| Status::unavailable("no node has answered"))
@@ -115,12 +113,12 @@ impl Files {
             }
             last
         };
-        timeout(FORWARD_TIMEOUT, trying).await.map_err(|_| silent())?
+        timeout(FILE_FORWARD_TIMEOUT, trying).await.map_err(|_| silent())?
     }
 
     pub(super) async fn ask(&self, peer: &Peer, request: Request) -> Result<StoreResponse, Refusal> {
         let lane = self.lanes.of(peer);
-        let _turn = timeout(FORWARD_TIMEOUT, lane.acquire()).await.map_err(|_| silent())?;
+        let _turn = timeout(FILE_FORWARD_TIMEOUT, lane.acquire()).await.map_err(|_| silent())?;
         let answer = match peer {
             Peer::Store(id) => self.forward(id.clone(), String::new(), request).await?.responses.pop(),
             Peer::InRegion(region) => match self.forward(Bytes::new(), region.clone(), request).await? {

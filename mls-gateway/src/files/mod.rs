@@ -29,18 +29,19 @@ mod throttle;
 mod transfer;
 mod volume;
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::bucket::BucketConfig;
-pub(crate) use self::{
-    exchange::FORWARD_TIMEOUT,
-    http::{FilesLayer, GROUP_KEY, REASON_KEY},
-    site::Backlog,
-};
+pub(crate) use self::http::{FilesLayer, GROUP_KEY, REASON_KEY};
 use self::{parts::Parts, site::Site, store::Store, throttle::Throttle};
 use crate::delivery::Delivery;
 
@@ -98,6 +99,20 @@ pub struct Files {
     lanes: lanes::Lanes<exchange::Peer>,
 }
 
+/// The attachments, for the parts of a gateway that start before them.
+#[derive(Clone, Default)]
+pub(crate) struct LaterFiles(Arc<OnceLock<Weak<Files>>>);
+
+impl LaterFiles {
+    pub(crate) fn set(&self, files: &Arc<Files>) {
+        self.0.get_or_init(|| Arc::downgrade(files));
+    }
+
+    pub(crate) fn get(&self) -> Option<Arc<Files>> {
+        self.0.get()?.upgrade()
+    }
+}
+
 impl Files {
     pub(crate) fn start(
         config: &FilesConfig,
@@ -118,9 +133,6 @@ impl Files {
             lanes: lanes::Lanes::new(exchange::PARTS_MAX),
             delivery,
         });
-        if let Some(registry) = &files.delivery.demls {
-            registry.paths().relay.files.get_or_init(|| Arc::downgrade(&files));
-        }
         Ok((Arc::clone(&files), AbortOnDropHandle::new(tokio::spawn(files.run()))))
     }
 

@@ -8,7 +8,6 @@ use openmls_basic_credential::SignatureKeyPair;
 use openmls_rust_crypto::OpenMlsRustCrypto;
 
 use super::{MessageKind, PublicState, SignatureCheck, Step, group_info};
-use crate::error::GatewayError;
 
 /// The only member of a group.
 struct Solo {
@@ -92,7 +91,7 @@ fn the_signature_of_a_group_info_is_deferred_only_for_a_repeated_key_update_with
         let (commit, info) = ann.update();
         let passes = |info: &Bytes| {
             state
-                .verify::<GatewayError>(
+                .verify::<Box<dyn std::error::Error>>(
                     MessageKind::Commit,
                     &commit,
                     (Some(&group_info(info).unwrap()), when),

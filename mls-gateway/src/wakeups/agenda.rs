@@ -14,7 +14,7 @@ use crate::limits::{
 
 /// What waits. A group or a client is in it once, however much happens.
 #[derive(Default)]
-pub(super) struct Agenda {
+pub(crate) struct Agenda {
     groups: HashMap<GroupId, News>,
     /// Groups that were looked at, and until when they are left alone.
     resting: HashMap<GroupId, Instant>,
@@ -32,19 +32,19 @@ struct News {
 
 /// What is due.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Due {
+pub(crate) struct Due {
     /// Groups with news, each with the client that needs not be told.
-    pub(super) groups: Vec<(GroupId, Option<ClientId>)>,
-    pub(super) clients: Vec<Notification>,
+    pub(crate) groups: Vec<(GroupId, Option<ClientId>)>,
+    pub(crate) clients: Vec<Notification>,
     /// Notifications that have arrived, and whether the cluster knows that.
-    pub(super) acknowledged: Vec<(Notification, bool)>,
+    pub(crate) acknowledged: Vec<(Notification, bool)>,
     /// Clients that have come to fetch, and when.
-    pub(super) came: Vec<(ClientId, Instant)>,
+    pub(crate) came: Vec<(ClientId, Instant)>,
 }
 
 impl Agenda {
     /// Something has come into a group's log. False if there is too much to look after.
-    pub(super) fn news(&mut self, group: &GroupId, author: Option<&ClientId>, now: Instant) -> bool {
+    pub(crate) fn news(&mut self, group: &GroupId, author: Option<&ClientId>, now: Instant) -> bool {
         if let Some(news) = self.groups.get_mut(group) {
             if news.author.as_ref() != author {
                 news.author = None;
@@ -61,7 +61,7 @@ impl Agenda {
     }
 
     /// There is something for a client, which is looked after at `at`. False if there is too much to look after.
-    pub(super) fn call(&mut self, client: Notification, at: Instant) -> bool {
+    pub(crate) fn call(&mut self, client: Notification, at: Instant) -> bool {
         let has_room = self.clients.len() < WAKE_CLIENTS_MAX;
         if has_room {
             self.clients.entry(client).or_insert(at);
@@ -70,7 +70,7 @@ impl Agenda {
     }
 
     /// A client has begun to fetch everything that there is.
-    pub(super) fn came(&mut self, client: &ClientId, now: Instant) {
+    pub(crate) fn came(&mut self, client: &ClientId, now: Instant) {
         let with = |topic| Notification { client: client.to_bytes(), topic: Bytes::from_static(topic) };
         self.clients.extract_if(with(&[])..=with(&[0xff; TOPIC_BYTES]), |_, _| true).for_each(drop);
         if self.came.len() < WAKE_CLIENTS_MAX {
@@ -78,20 +78,20 @@ impl Agenda {
         }
     }
 
-    pub(super) fn acknowledge(&mut self, arrived: Notification, is_stored: bool) {
+    pub(crate) fn acknowledge(&mut self, arrived: Notification, is_stored: bool) {
         if self.acknowledged.len() < WAKE_CLIENTS_MAX {
             self.acknowledged.push((arrived, is_stored));
         }
     }
 
     /// Who is in a group was looked up: the larger it is, the later that is done again.
-    pub(super) fn looked_at(&mut self, group: GroupId, members: usize, now: Instant) {
+    pub(crate) fn looked_at(&mut self, group: GroupId, members: usize, now: Instant) {
         let members = u32::try_from(members).unwrap_or(u32::MAX);
         self.resting.insert(group, now + WAKE_REST_PER_MEMBER * members);
     }
 
     /// Takes out what is due, a part of it if it is much.
-    pub(super) fn take(&mut self, now: Instant) -> Due {
+    pub(crate) fn take(&mut self, now: Instant) -> Due {
         self.resting.retain(|_, until| *until > now);
         let groups: Vec<GroupId> = due(&self.groups, |news| news.at <= now, WAKE_GROUPS_AT_ONCE);
         let clients = self.clients.extract_if(.., |_, at| *at <= now).take(WAKE_CLIENTS_AT_ONCE);
@@ -108,7 +108,7 @@ impl Agenda {
     }
 
     /// Makes everything due: there is no later.
-    pub(super) fn hurry(&mut self, now: Instant) {
+    pub(crate) fn hurry(&mut self, now: Instant) {
         self.groups.values_mut().for_each(|news| news.at = now);
         self.clients.values_mut().for_each(|at| *at = now);
     }

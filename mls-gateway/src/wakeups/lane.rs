@@ -11,27 +11,27 @@ use tokio::{sync::Semaphore, time::timeout};
 use crate::limits::{POST_TIMEOUT, POSTS_AT_ONCE, POSTS_WAITING_MAX};
 
 /// The posts to APNs, to FCM, or to all Web Push services.
-pub(super) struct Lane {
+pub(crate) struct Lane {
     admitted: Semaphore,
     posting: Semaphore,
 }
 
 impl Lane {
-    pub(super) fn all() -> [Arc<Lane>; 3] {
+    pub(crate) fn all() -> [Arc<Lane>; 3] {
         let lane =
             || Lane { admitted: Semaphore::new(POSTS_WAITING_MAX), posting: Semaphore::new(POSTS_AT_ONCE) };
         [(); 3].map(|()| Arc::new(lane()))
     }
 
     /// A client's index in [`Lane::all`]. Anybody can run a slow Web Push service, so one such subscription decides.
-    pub(super) fn of(client: &ClientWakeups) -> usize {
+    pub(crate) fn of(client: &ClientWakeups) -> usize {
         let has_only =
             |service: &&str| client.subscriptions.iter().all(|of| of.endpoint.starts_with(service));
         [APNS, FCM].iter().position(has_only).unwrap_or(2)
     }
 
     /// `None` if there is no room in time. The notification is then retried when it is overdue.
-    pub(super) async fn run<T, F: Future<Output = T>>(&self, post: impl FnOnce() -> F) -> Option<T> {
+    pub(crate) async fn run<T, F: Future<Output = T>>(&self, post: impl FnOnce() -> F) -> Option<T> {
         let _admitted = self.admitted.try_acquire().ok()?;
         let _posting = timeout(POST_TIMEOUT, self.posting.acquire()).await.ok()?;
         // Boxed, so that those which wait are small.

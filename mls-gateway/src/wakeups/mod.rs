@@ -1,6 +1,6 @@
 //! Devices that do not listen are woken when something arrives for them.
 //!
-//! The gateway that brings something into a log makes a note of it (`agenda`) and goes on. A moment later a task of its own (`waker`) looks
+//! The gateway that brings something into a log makes a note of it (`agenda`) and goes on. A moment later a task of its own (`crate::waker`) looks
 //! who is in the group, and asks the cluster who of them listens at no gateway and can be woken. Whoever takes a wake-up there first posts it
 //! (`push`), and until the device has come nobody does so again for that group.
 //! If this gateway is lost meanwhile, another one does what it had taken.
@@ -20,7 +20,6 @@ mod push;
 mod seal;
 mod told;
 mod vapid;
-mod waker;
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -30,26 +29,28 @@ use group_log::{ClientId, GroupId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub(crate) use agenda::Due;
 pub use apns::{Apns, ApnsConfig};
 pub use credentials::CredentialsError;
 pub use fcm::Fcm;
 pub use hosts::{NoHost, PushHost, PushHosts};
+pub(crate) use lane::Lane;
 pub(crate) use news::{News, notifies};
 pub use push::WakeupParts;
+pub(crate) use push::{Push, Woken};
 pub(crate) use seal::public_key;
 pub use seal::{NoKey, WAKE_UP};
 pub(crate) use told::Told;
 pub use vapid::{Vapid, VapidError};
-pub(crate) use waker::{Waker, acknowledge};
 
 use self::agenda::Agenda;
 use crate::{limits::WAKE_PAUSE, metrics};
 
 /// What there is to look after. Cheap to tell: nobody waits for it.
 pub(crate) struct Wakeups {
-    agenda: Mutex<Agenda>,
+    pub(crate) agenda: Mutex<Agenda>,
     /// DeMLS groups that got something on a branch. Whoever was on another one gets it when the log has it.
-    branched: Mutex<HashSet<GroupId>>,
+    pub(crate) branched: Mutex<HashSet<GroupId>>,
     hosts: PushHosts,
     has_apns: bool,
     has_fcm: bool,
@@ -99,7 +100,7 @@ impl Wakeups {
     }
 
     /// There may be something for this client. The topic is empty if the group is not known.
-    fn call_at(&self, client: Bytes, topic: Bytes, at: Instant) {
+    pub(crate) fn call_at(&self, client: Bytes, topic: Bytes, at: Instant) {
         if !self.agenda.lock().call(Notification { client, topic }, at) {
             metrics::wakeup("dropped");
         }

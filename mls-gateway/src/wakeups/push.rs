@@ -62,16 +62,16 @@ pub struct WakeupParts {
 }
 
 /// What came of waking one client.
-pub(super) struct Woken {
-    pub(super) news: Notification,
+pub(crate) struct Woken {
+    pub(crate) news: Notification,
     /// No retry is due: one of its push services took the message, or all that still know it refused for good.
-    pub(super) is_told: bool,
+    pub(crate) is_told: bool,
     /// Endpoints that are no more.
-    pub(super) gone: Vec<String>,
+    pub(crate) gone: Vec<String>,
 }
 
 /// Posts in the name of one operator.
-pub(super) struct Push {
+pub(crate) struct Push {
     client: HttpClient,
     hosts: Arc<PushHosts>,
     vapid: Option<Vapid>,
@@ -87,7 +87,7 @@ pub(super) struct Push {
 }
 
 impl Push {
-    pub(super) fn new(parts: WakeupParts, rng: Randomness, clock: SharedClock) -> Result<Self, TlsError> {
+    pub(crate) fn new(parts: WakeupParts, rng: Randomness, clock: SharedClock) -> Result<Self, TlsError> {
         let WakeupParts { hosts, vapid, apns, fcm, ca, proxy } = parts;
         let client_for = |hosts| {
             let network = Arc::new(PushNetwork { hosts, proxy: proxy.clone() });
@@ -114,7 +114,7 @@ impl Push {
     }
 
     /// Tells a client at all its endpoints that there is something to fetch.
-    pub(super) async fn wake(&self, client: ClientWakeups) -> Woken {
+    pub(crate) async fn wake(&self, client: ClientWakeups) -> Woken {
         let (mut results, mut gone) = (Vec::new(), Vec::new());
         for subscription in client.subscriptions {
             let posted = self.post(&subscription, &client.topic).await;

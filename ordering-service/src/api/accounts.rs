@@ -15,9 +15,10 @@ use tokio::time::timeout;
 
 use super::{find::check_group_id, read::directory};
 use crate::{
-    error::{ApiError, malformed, too_large},
+    error::ApiError,
     limits,
     node::{Node, blocking},
+    refusals::{malformed, too_large},
 };
 
 /// The devices of people, as far as the reader may know them.

@@ -27,11 +27,13 @@ use tonic::{Request, Response, Status};
 use super::find;
 use crate::{
     backup, branches, cells,
-    cluster::{admit, bad, bootstrap, change::administer, in_every_shard, leaders::hand_over_all, remove},
+    cluster::{
+        admit, bad, bootstrap, change::administer, in_every_shard, leaders::hand_over_all, regions, remove,
+    },
     consensus::linearize,
     error::ApiError,
     limits,
-    node::{Node, blocking},
+    node::{Node, backup_age, blocking},
     status,
 };
 
@@ -127,7 +129,7 @@ impl Admin for AdminApi {
     ) -> Result<Response<AddShardsResponse>, Status> {
         let _one_at_a_time = self.node.changing.lock().await;
         Ok(Response::new(AddShardsResponse {
-            shards: cells::change::add_shards(&self.node, request.into_inner()).await?,
+            shards: regions::change::add_shards(&self.node, request.into_inner()).await?,
         }))
     }
 
@@ -136,7 +138,7 @@ impl Admin for AdminApi {
         request: Request<GiveUpCellRequest>,
     ) -> Result<Response<GiveUpCellResponse>, Status> {
         // Without the lock for changes, which an admission to the lost cell may hold for minutes.
-        cells::change::give_up(&self.node, request.into_inner()).await?;
+        regions::change::give_up(&self.node, request.into_inner()).await?;
         Ok(Response::new(GiveUpCellResponse {}))
     }
 
@@ -144,7 +146,7 @@ impl Admin for AdminApi {
         &self,
         request: Request<MoveShardRequest>,
     ) -> Result<Response<MoveShardResponse>, Status> {
-        let catalogue_version = cells::moves::start(&self.node, request.into_inner()).await?;
+        let catalogue_version = regions::moves::start(&self.node, request.into_inner()).await?;
         Ok(Response::new(MoveShardResponse { catalogue_version }))
     }
 
@@ -152,7 +154,7 @@ impl Admin for AdminApi {
         &self,
         request: Request<RetireCellRequest>,
     ) -> Result<Response<RetireCellResponse>, Status> {
-        cells::change::retire(&self.node, request.into_inner()).await?;
+        regions::change::retire(&self.node, request.into_inner()).await?;
         Ok(Response::new(RetireCellResponse {}))
     }
 
@@ -275,7 +277,7 @@ impl Admin for AdminApi {
     ) -> Result<Response<RecordBackupResponse>, Status> {
         let _one_at_a_time = self.recording.lock().await;
         let node = self.node.clone();
-        blocking(move || backup::age::record(&node, request.get_ref())).await?;
+        blocking(move || backup_age::record(&node, request.get_ref())).await?;
         Ok(Response::new(RecordBackupResponse {}))
     }
 

@@ -10,10 +10,11 @@ use group_log::{ChainHash, Cursor, CursorError, Head, Pruned, Refusal, deletion:
 use crate::{
     cells,
     consensus::linearize,
-    error::{ApiError, malformed, refused, too_large},
+    error::ApiError,
     limits,
     node::{Node, blocking},
     raft::{shard::SharedShard, shards::Shards},
+    refusals::{malformed, refused, too_large},
     storage::{ShardReader, StorageError},
     types::{DIRECTORY, ShardId},
 };

@@ -24,10 +24,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{submit::Admission, wakeups::listening_here};
 use crate::{
     cluster::{admit, change, check_reach},
-    disk_pressure,
     error::ApiError,
     limits,
-    node::Node,
+    node::{Node, disk_pressure},
     raft::{
         identity::{Cluster, Stranger},
         peer::Complaints,

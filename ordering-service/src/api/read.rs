@@ -27,12 +27,14 @@ use super::find::{self, check_client_id, check_group_id};
 use crate::{
     cells,
     consensus::linearize,
-    error::{ApiError, malformed, too_large},
+    error::ApiError,
     feature_level, limits,
     node::{Node, blocking},
     raft::shard::SharedShard,
+    refusals::{malformed, too_large},
     storage::{ShardReader, StorageError},
     types::ShardId,
+    upgrade,
 };
 
 pub(crate) async fn entries(
@@ -164,7 +166,7 @@ pub(crate) async fn head(node: &Arc<Node>, request: GetHeadRequest) -> Result<Ge
             standing: members.standing,
             creator: members.creator,
             shard: shard.id(),
-            takes_attachments: feature_level::is_active(shard, feature_level::ATTACHMENTS),
+            takes_attachments: upgrade::is_active(shard, feature_level::ATTACHMENTS),
             group_info_epoch: info.epoch,
             group_info_seq: info.seq,
             is_checkpoint: info.is_checkpoint,

@@ -20,10 +20,11 @@ use super::{find::check_client_id, read::directory};
 use crate::{
     cells,
     client_scope::ClientScope,
-    error::{ApiError, too_large},
+    error::ApiError,
     hub::Topic,
     limits,
     node::{Node, blocking},
+    refusals::too_large,
     storage::Sleepers,
 };
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use crate::{
-    cells::CellName,
+    catalogue::CellName,
     limits::{MANIFEST_BYTES, RESTORE_CHUNK_BYTES},
     types::{DIRECTORY, ShardId},
 };

@@ -5,7 +5,6 @@
 //! | `shard-N.snapshot` | the snapshot of shard N, the bytes that a node that catches up would be sent, with their checksum |
 //! | `manifest.toml` | what belongs to the backup; written last |
 
-pub(crate) mod age;
 mod lineage;
 mod manifest;
 mod partial;

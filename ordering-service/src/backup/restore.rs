@@ -16,7 +16,7 @@ use service_kit::{
 
 use super::{BackupError, Manifest, ShardFile, lineage};
 use crate::{
-    cells::{CellName, restored::index_after_loss, rules::moved_in_since},
+    catalogue::{CellName, index_after_loss, rules::moved_in_since},
     limits::RESTORE_CHUNK_BYTES,
     storage::{
         DiskIdentity, Storage, StorageError, StorageOptions, Summary,

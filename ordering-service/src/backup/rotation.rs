@@ -8,7 +8,7 @@ use std::{
 use time::{OffsetDateTime, UtcOffset};
 
 use super::{BackupError, Manifest, partial, restore::chunks};
-use crate::{cells::CellName, storage::Summary, types::DIRECTORY};
+use crate::{catalogue::CellName, storage::Summary, types::DIRECTORY};
 
 /// A moment as a name: in the order of time, without characters that some file system refuses. To the second, in UTC.
 pub fn stamp(now_ms: u64) -> String {

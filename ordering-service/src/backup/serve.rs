@@ -11,11 +11,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::{
-    cells::{self, CellName},
+    catalogue::CellName,
+    cells,
     consensus::linearize,
     error::ApiError,
     limits,
-    node::Node,
+    node::{Node, replicas},
     types::DIRECTORY,
 };
 
@@ -80,7 +81,7 @@ async fn send_all(node: &Node, out: &mpsc::Sender<Result<BackupResponse, Status>
             send(Part::Bytes(chunk.map_err(ApiError::from)?)).await?;
         }
     }
-    cells::refresh(node).await.map_err(ApiError::from)?;
+    replicas::refresh(node).await.map_err(ApiError::from)?;
     cells::require_member(node)?;
     if layout() != before {
         return Err(Status::aborted("shards were added or moved during the backup: make it again"));

@@ -39,7 +39,7 @@ use crate::{
         BackupError, Contents, Manifest, backups_in, contents, discard, keep_newest, partial_name,
         remove_abandoned, save, stamp, superseding,
     },
-    cells::CellName,
+    catalogue::CellName,
     limits::{BACKUP_NAME_ATTEMPTS, BACKUP_RECEIVE_TIMEOUT},
     storage::StorageError,
 };

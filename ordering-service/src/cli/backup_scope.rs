@@ -11,7 +11,7 @@ use concordat_proto::{
 };
 
 use super::members::{cell_of, members};
-use crate::{backup::Manifest, cells::CellName};
+use crate::{backup::Manifest, catalogue::CellName};
 
 /// A server's address, and its status if it has responded.
 pub(super) type Probed<'a> = (&'a str, Option<GetStatusResponse>);

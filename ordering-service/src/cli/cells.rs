@@ -19,7 +19,7 @@ use super::{
     progress::Progress,
     table::write_rows,
 };
-use crate::{cells::CellName, limits};
+use crate::{catalogue::CellName, limits};
 
 /// Options of the `add-shards` command.
 #[derive(Debug, Args)]

@@ -18,9 +18,9 @@ use super::{
     cells::list,
 };
 use crate::{
-    cells::{
+    catalogue::{
         CellName,
-        moves::rules::{destination_of, is_in_service},
+        moves::{destination_of, is_in_service},
         rules,
     },
     types::ShardId,

@@ -9,7 +9,7 @@ use service_kit::{rng::Randomness, settings::check_address};
 use super::progress::Progress;
 use crate::{
     backup::{Source, restore_with},
-    cells::CellName,
+    catalogue::CellName,
     server::drawn_node_id,
     types::NodeInfo,
 };

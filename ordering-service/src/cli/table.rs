@@ -9,7 +9,7 @@ use concordat_proto::ordering::v1::{
 use super::{cells, health::Health};
 use crate::{
     backup::{Manifest, stamp},
-    cells::CellName,
+    catalogue::CellName,
     storage::{Summary, salvage::Salvaged},
 };
 

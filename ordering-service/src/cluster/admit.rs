@@ -14,10 +14,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Found, bad, change::administer, check_address, identify, in_every_shard, join, node_info, remove,
+    Found, bad, change::administer, check_address, identify, in_every_shard, join, node_info, regions, remove,
 };
 use crate::{
-    cells::{self, CellName, origin, rules::Candidate},
+    catalogue::{CellName, rules::Candidate},
+    cells,
+    cluster::regions::origin,
     config::Join,
     consensus::linearize,
     error::ApiError,
@@ -87,7 +89,7 @@ pub async fn admit(node: &Node, request: AdmitRequest) -> Result<(), ApiError> {
         }
     }
     if let Some((lost, member)) = lost {
-        cells::cell_of(node, &member).map_or(Ok(()), |cell| cells::change::require_quorum(node, &cell))?;
+        cells::cell_of(node, &member).map_or(Ok(()), |cell| regions::change::require_quorum(node, &cell))?;
         tracing::warn!(
             lost,
             by = node_id,
@@ -182,7 +184,7 @@ fn check_cell(node: &Node, found: &Found, address: &NodeAddress) -> Result<Optio
         member: cells::member(node_id, &node_info(address, *disk_id), cell, generation),
         restored_shards: about.is_restored.then(|| about.shards.clone()),
     };
-    cells::change::check_admission(node, &candidate)?;
+    regions::change::check_admission(node, &candidate)?;
     Ok(Some(candidate))
 }
 
@@ -283,16 +285,16 @@ pub(crate) async fn add_learner(node: &Node, request: AddLearnerRequest) -> Resu
         cells::catch_up(node).await?;
     }
     let candidate = check_cell(node, &found, &address)?;
-    cells::change::require_quorum(node, found.cell.as_str())
+    regions::change::require_quorum(node, found.cell.as_str())
         .or_else(|error| found.about.is_restored.then_some(()).ok_or(error))?;
     join(node, &address, &found, candidate.as_ref().map_or(0, |candidate| candidate.member.generation))
         .await?;
     if let Some(candidate) = &candidate {
-        cells::change::admit(node, candidate).await?;
+        regions::change::admit(node, candidate).await?;
     }
     if found.about.formed && shards.node(node_id).is_none() {
         let member = cells::member(node_id, &info, found.cell.as_str(), found.about.generation);
-        cells::change::readmit(node, &member, &found.about.shards).await?;
+        regions::change::readmit(node, &member, &found.about.shards).await?;
     }
     let max_lag = if request.max_lag == 0 { limits::LEARNER_LAG_DEFAULT } else { request.max_lag };
     let learner = Change::AddLearner(AddLearner { node: Some(node_out(node_id, &info)), max_lag });

@@ -14,13 +14,12 @@ use concordat_proto::{
 };
 use tokio::time::{Duration, Instant, sleep, timeout_at};
 
-use super::leaders::hand_over;
+use super::{leaders::hand_over, regions};
 use crate::{
-    cells,
     consensus::propose,
     error::ApiError,
     eviction,
-    feature_level::{self, DELETIONS, PEOPLE},
+    feature_level::{DELETIONS, PEOPLE},
     limits,
     node::Node,
     raft::{
@@ -31,6 +30,7 @@ use crate::{
     retention,
     storage::types::Membership,
     types::{NodeId, ShardId},
+    upgrade,
 };
 
 /// Makes a change. Each is idempotent: what is so already is done.
@@ -51,7 +51,7 @@ pub(crate) async fn carry_out(
         Change::Promote(voters) => promote(shard, voters.node_ids.into_iter().collect(), deadline).await,
         Change::Remove(node_id) => remove(node, shard, node_id, deadline).await,
         Change::UpdateAddresses(new) => update_addresses(shard, &new, deadline).await,
-        Change::ReplaceCatalogue(next) => cells::change::store(node, shard, next).await,
+        Change::ReplaceCatalogue(next) => regions::change::store(node, shard, next).await,
         Change::AssignGroup(assign) => {
             match propose(node, shard, Command { command: Some(command::Command::AssignGroup(assign)) }).await
             {
@@ -81,14 +81,14 @@ async fn is_for_own_cell(node: &Node, shard: &Shard, change: &Change) -> Result<
         _ => None,
     };
     match member {
-        Some(member) => cells::moves::may_join(node, shard, &member).await,
+        Some(member) => regions::moves::may_join(node, shard, &member).await,
         None => Ok(true),
     }
 }
 
 async fn depart(node: &Node, shard: &Shard, depart: Depart) -> Result<Answer, ApiError> {
-    if !feature_level::is_active(shard, PEOPLE) {
-        feature_level::raise(node, shard).await;
+    if !upgrade::is_active(shard, PEOPLE) {
+        upgrade::raise(node, shard).await;
     }
     match propose(node, shard, Command { command: Some(command::Command::Depart(depart)) }).await {
         Some(Outcome::Refused(refused)) => Err(ApiError::Precondition(refused.message)),
@@ -98,8 +98,8 @@ async fn depart(node: &Node, shard: &Shard, depart: Depart) -> Result<Answer, Ap
 }
 
 async fn delete_group(node: &Node, shard: &Shard, group_id: Bytes) -> Result<Answer, ApiError> {
-    if !feature_level::is_active(shard, DELETIONS) {
-        feature_level::raise(node, shard).await;
+    if !upgrade::is_active(shard, DELETIONS) {
+        upgrade::raise(node, shard).await;
     }
     match retention::erase_step(node, shard, group_id).await {
         Some(Outcome::Refused(refused)) => Err(ApiError::Precondition(refused.message)),

@@ -9,8 +9,7 @@ use service_kit::kubernetes;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    disk_pressure,
-    node::Node,
+    node::{Node, disk_pressure},
     raft::{peer::Complaints, reach::is_quorum},
     storage::types::Membership,
     types::NodeId,

@@ -5,6 +5,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod change;
 pub(crate) mod hold;
 pub(crate) mod leaders;
+pub(crate) mod regions;
 pub(crate) mod scale;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -18,7 +19,8 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::{
-    cells::{self, CellName},
+    catalogue::CellName,
+    cells,
     error::ApiError,
     limits,
     node::Node,

@@ -21,7 +21,7 @@ use service_kit::clock::SharedClock;
 use tokio::time::Instant;
 
 use crate::{
-    cells::{CellName, rules::cell_of},
+    catalogue::{CellName, rules::cell_of},
     types::{NodeId, NodeInfo},
 };
 

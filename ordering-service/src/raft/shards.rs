@@ -15,7 +15,7 @@ use super::{
     timing::{Timing, raft_config},
 };
 use crate::{
-    cells::CellName,
+    catalogue::CellName,
     limits::DATA_SHARDS,
     storage::{Storage, StorageError},
     types::{DIRECTORY, NodeId, NodeInfo, ShardId},

@@ -5,7 +5,7 @@ use std::{fs, io, path::Path};
 use serde::{Deserialize, Serialize};
 
 use super::{StorageError, marker::replace_file};
-use crate::cells::CellName;
+use crate::catalogue::CellName;
 
 pub(super) const FILE: &str = "cell";
 

@@ -29,7 +29,7 @@ use super::{
     },
 };
 use crate::{
-    cells::{CellName, moves::rules::is_served_by},
+    catalogue::{CellName, moves::is_served_by},
     types::{DIRECTORY, NodeId, Proposed, ShardId},
 };
 

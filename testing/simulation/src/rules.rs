@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use mls_gateway::demls::GroupRows;
+use mls_gateway::store::GroupRows;
 use ordering_service::{Progress, node::Node, storage::LogId};
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::sleep};

@@ -19,11 +19,12 @@ use super::Delivery;
 use crate::{
     access::Access,
     cluster::{HeadAnswer, LogReader},
-    demls::{self, Registry, StoreError, for_client, read_log},
+    demls::{self, Registry, for_client, read_log},
     error::GatewayError,
     fanout::cursor_error,
     limits::{CLIENT_PAGE_BYTES, MODE_TIMEOUT, PARENT_TIMEOUT, READ_DEADLINE},
     quota::Held,
+    store::StoreError,
 };
 
 #[derive(Clone)]

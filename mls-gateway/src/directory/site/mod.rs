@@ -37,10 +37,11 @@ use tokio::sync::{broadcast, watch as signal};
 pub(crate) use self::person::Request;
 use self::person::{Marks, Person, Refusal};
 use crate::{
-    demls::{Paths, Store, StoreError},
     error::GatewayError,
     identity::{LocalRestriction, Restrictions},
     limits::{PENDING_CHANGES_MAX, RESIDENT_INTERVAL, SIGNALS_QUEUED},
+    paths::Paths,
+    store::{Store, StoreError},
 };
 
 pub(crate) struct SiteDirectory {

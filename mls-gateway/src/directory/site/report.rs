@@ -20,10 +20,11 @@ use tokio::time::sleep;
 use super::{Known, SiteDirectory, person::Person};
 use crate::{
     cluster::Final,
-    demls::{Paths, Relay},
     limits::{
         DIRECTORY_SHARD, RELAY_MESSAGE_BYTES_MAX, REPORTS_AT_ONCE, SITE_RETRY_PAUSE, SITE_RETRY_PAUSE_MAX,
     },
+    paths::Paths,
+    relay::Relay,
 };
 
 impl SiteDirectory {

@@ -22,9 +22,9 @@ use super::{
     person::{Marks, Person},
 };
 use crate::{
-    demls::Paths,
     error::GatewayError,
     limits::{DIRECTORY_SHARD, SCRUB_INTERVAL, SITE_POLL_INTERVAL, SITE_RETRY_PAUSE, SITE_RETRY_PAUSE_MAX},
+    paths::Paths,
 };
 
 /// What the node has to be asked.

@@ -9,28 +9,16 @@ mod send;
 use std::{io, sync::Arc, time::Duration};
 
 use group_log::account::Digest;
-use serde::Serialize;
 
 use self::{fetch::Wanted, pace::Pace, send::Outgoing};
 use super::{Files, lanes::Lanes, store::Store};
-use crate::demls::{Registry, Relay};
+use crate::{demls::Registry, relay::Relay, status::AttachmentBacklog};
 
 /// How often a queue that is not empty checks whether it can continue.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// People take turns with the line, so that a large file holds up nobody else's. A turn ends with a file, or after this many parts.
 const TURN_PARTS: usize = 8;
-
-/// The part of `/status` that is about attachments.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Backlog {
-    pub attachment_backlog_files: usize,
-    /// Without the parts that have crossed.
-    pub attachment_backlog_bytes: u64,
-    pub attachment_backlog_age_seconds: u64,
-    /// Files that wait to be fetched.
-    pub attachments_wanted: usize,
-}
 
 pub(super) struct Site {
     store: Arc<Store>,
@@ -88,8 +76,8 @@ impl Site {
 }
 
 impl Files {
-    pub(crate) fn backlog(&self) -> Option<Backlog> {
-        self.site.as_ref().map(|site| Backlog {
+    pub(crate) fn backlog(&self) -> Option<AttachmentBacklog> {
+        self.site.as_ref().map(|site| AttachmentBacklog {
             attachments_wanted: site.wanted.count(),
             ..site.outgoing.backlog(&site.store)
         })

@@ -10,17 +10,20 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Backlog, POLL_INTERVAL, Site, TURN_PARTS, Turn, obstacles::Obstacles, pace::Pace, turn_order};
-use crate::files::{
-    Files, Hash,
-    announced::ANNOUNCED_MAX,
-    backend::Backend,
-    damage::Check,
-    exchange::Peer,
-    ledger::Reservation,
-    record::{Record, parse_hash},
-    refusal::Refusal,
-    store::{State, Store},
+use super::{POLL_INTERVAL, Site, TURN_PARTS, Turn, obstacles::Obstacles, pace::Pace, turn_order};
+use crate::{
+    files::{
+        Files, Hash,
+        announced::ANNOUNCED_MAX,
+        backend::Backend,
+        damage::Check,
+        exchange::Peer,
+        ledger::Reservation,
+        record::{Record, parse_hash},
+        refusal::Refusal,
+        store::{State, Store},
+    },
+    status::AttachmentBacklog,
 };
 
 const OUTGOING: &str = "outgoing";
@@ -91,9 +94,9 @@ impl Outgoing {
         })
     }
 
-    pub(super) fn backlog(&self, store: &Store) -> Backlog {
+    pub(super) fn backlog(&self, store: &Store) -> AttachmentBacklog {
         let files = self.files.lock();
-        Backlog {
+        AttachmentBacklog {
             attachment_backlog_files: files.len(),
             attachment_backlog_bytes: files
                 .iter()
@@ -103,7 +106,7 @@ impl Outgoing {
                 .keys()
                 .next()
                 .map_or(0, |file| store.age(file.at_ms).as_secs()),
-            ..Backlog::default()
+            ..AttachmentBacklog::default()
         }
     }
 

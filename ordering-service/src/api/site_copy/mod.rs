@@ -36,10 +36,12 @@ use super::read::directory;
 use crate::{
     client_scope::ClientScope,
     consensus::linearize,
-    error::{ApiError, too_large},
-    feature_level::{self, OFFLINE_CHANGES},
+    error::ApiError,
+    feature_level::OFFLINE_CHANGES,
     limits,
     node::{Node, blocking},
+    refusals::too_large,
+    upgrade,
 };
 
 /// An id and a fingerprint.
@@ -101,7 +103,7 @@ impl Watch {
         self.send_changes(wanted).await?;
         let (mut told, mut next_scan) = (None, Instant::now() + limits::SITE_SCAN_PAUSE);
         loop {
-            let takes_reports = feature_level::is_active(self.node.shards()?.directory(), OFFLINE_CHANGES);
+            let takes_reports = upgrade::is_active(self.node.shards()?.directory(), OFFLINE_CHANGES);
             if told.replace(takes_reports) != Some(takes_reports) {
                 self.send(WatchDirectoryResponse { is_complete: true, takes_reports, ..Default::default() })
                     .await?;

@@ -35,17 +35,17 @@ use super::{
 use crate::{
     client_scope::ClientScope,
     command::{ShardKind, Spec},
-    disk_pressure,
-    error::{malformed, refused, too_large},
     feature_level::{self, ATTACHMENTS, DEMLS_RETENTION, ENDS_AND_BEGINS},
     limits,
-    node::Node,
+    node::{Node, disk_pressure},
     raft::{
         peer::Peer,
         proposals::{Proposal, Proposals, Sink},
         shard::SharedShard,
     },
+    refusals::{malformed, refused, too_large},
     types::{DIRECTORY, NodeInfo, Proposed, ShardId},
+    upgrade,
 };
 
 pub(crate) struct Admission {
@@ -228,15 +228,15 @@ impl Admission {
     async fn decide(&self, submission: Waiting, admitted: &mut Admitted) {
         let look = self.look_at(&submission);
         if let Look::Propose(shard) | Look::Competes(shard, _) = look
-            && !feature_level::is_active(shard, self.node.rules)
+            && !upgrade::is_active(shard, self.node.rules)
         {
             // Rare, and large.
-            Box::pin(feature_level::raise(&self.node, shard)).await;
-            if !feature_level::is_active(shard, ATTACHMENTS) && brings_attachments(&submission) {
+            Box::pin(upgrade::raise(&self.node, shard)).await;
+            if !upgrade::is_active(shard, ATTACHMENTS) && brings_attachments(&submission) {
                 let busy = overloaded("the shard has not yet reached the feature level for lean commits");
                 return submission.outbox.answer(submission.token, busy);
             }
-            if !feature_level::is_active(shard, ENDS_AND_BEGINS) && brings_welcome(&submission) {
+            if !upgrade::is_active(shard, ENDS_AND_BEGINS) && brings_welcome(&submission) {
                 let message = "some servers of the cluster are too old for this call: upgrade them, or \
                     create the group with one member and add the others in a commit";
                 let refusal = answer(Answer::Refused(refused(Reason::UnknownCommand, message)));
@@ -335,10 +335,10 @@ impl Admission {
             return false;
         }
         if head.kind == GroupKind::Mls {
-            return !feature_level::is_active(shard, feature_level::SPARED_COMMITS);
+            return !upgrade::is_active(shard, feature_level::SPARED_COMMITS);
         }
         let max_entries = keeping.limits.of_group(&head.policy, &keeping.most).max_entries;
-        feature_level::is_active(shard, DEMLS_RETENTION)
+        upgrade::is_active(shard, DEMLS_RETENTION)
             && shard.reader().delays_retention(&commit.group_id, checkpoint, max_entries).unwrap_or(true)
     }
 

@@ -16,12 +16,7 @@ use tonic::{Status, Streaming};
 
 use self::outbox::Outbox;
 pub(crate) use self::{admission::Admission, outbox::Answers};
-use crate::{
-    client_scope::ClientScope,
-    error::{ApiError, malformed},
-    limits,
-    placement::SiteTally,
-};
+use crate::{client_scope::ClientScope, error::ApiError, limits, placement::SiteTally, refusals::malformed};
 
 /// The metadata key by which a gateway asks for submissions to be passed on to leaders that it does not reach.
 pub(crate) const PASS_ON_KEY: &str = "concordat-pass-on";

@@ -9,8 +9,8 @@ use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use crate::{
-    error::{malformed, too_large},
     limits::{COMMAND_BYTES, STAGED_BYTES, STAGED_COMMANDS, STAGED_FOR},
+    refusals::{malformed, too_large},
 };
 
 /// Commands by their SHA-256.

@@ -14,11 +14,12 @@ use crate::{
         find::{self, check_client_id, check_group_id},
         read,
     },
-    error::{ApiError, refused, wrong_shard},
+    error::ApiError,
     hub::Topic,
     limits,
     node::Node,
     raft::shard::SharedShard,
+    refusals::{refused, wrong_shard},
     types::ShardId,
 };
 

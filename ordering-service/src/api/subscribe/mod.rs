@@ -22,10 +22,11 @@ use self::follow::{Follow, Next, Page};
 use crate::{
     api::find,
     client_scope::ClientScope,
-    error::{ApiError, malformed},
+    error::ApiError,
     hub::DirtySet,
     limits,
     node::{Node, blocking},
+    refusals::malformed,
 };
 
 /// Pages read by one visit to the storage.

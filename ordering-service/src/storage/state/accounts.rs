@@ -30,8 +30,8 @@ use super::{
     shard::Rows,
 };
 use crate::{
-    error::malformed,
     feature_level::{MEMBERSHIP, OFFLINE_CHANGES, PEOPLE},
+    refusals::malformed,
     storage::{error::StorageError, limits::OFFLINE_CHANGES_PER_REPORT},
 };
 

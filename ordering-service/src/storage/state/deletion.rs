@@ -84,7 +84,7 @@ pub(super) fn by_member(
     };
     if let Some(head) = batch.head(&group)? {
         let Ok(state) = StateId::from_slice(&command.state_id) else {
-            let refusal = crate::error::malformed("state_id", "32 bytes", command.state_id.len());
+            let refusal = crate::refusals::malformed("state_id", "32 bytes", command.state_id.len());
             return Ok(Outcome::Refused(refusal));
         };
         let (creator, fork) = (creator(batch, &group)?, forks::fork_state(batch, &group)?);

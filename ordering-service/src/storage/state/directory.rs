@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::{batch::Batch, keys::RowKey, reader::ShardReader};
 use crate::{
-    cells::rules,
+    catalogue::rules,
     feature_level::{CELLS, ROSTERS},
     storage::{error::StorageError, limits::MAX_SHARDS},
     types::DIRECTORY,

@@ -7,8 +7,8 @@ use concordat_proto::{
     ordering::v1::{LocateRequest, ordering_client::OrderingClient},
 };
 use mls_gateway::{
-    demls::Store,
     server::{DemlsParts, Gateway},
+    store::Store,
 };
 use ordering_service::dev::{DevCluster, scratch};
 use service_kit::{net::tcp_network, rng::Randomness};

@@ -10,7 +10,7 @@ use concordat_proto::{
     ordering::v1::{self as ordering, admin_client::AdminClient},
 };
 use group_log::account::MAX_DEVICES;
-use mls_gateway::{demls::Store, server::DemlsParts};
+use mls_gateway::{server::DemlsParts, store::Store};
 use ordering_service::{
     dev::{DevCluster, scratch},
     server::Seams,

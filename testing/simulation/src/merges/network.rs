@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use group_log::{GroupId, View, fork::ForkState};
-use mls_gateway::demls::{GroupRows, RetentionConfig};
+use mls_gateway::{demls::RetentionConfig, store::GroupRows};
 use ordering_service::{config::Profile, storage::ShardReader};
 use rand::Rng;
 use testbed::seed;

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, bail, ensure};
 use group_log::fork::{ForkState, ForkView, GatewayId, Item, LogEntry, Mark};
 use mls_client::{Client, Error, Status, StoredMessage};
-use mls_gateway::demls::GroupRows;
+use mls_gateway::store::GroupRows;
 use ordering_service::storage::ShardReader;
 use testbed::check::{
     Views,

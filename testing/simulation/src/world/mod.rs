@@ -16,7 +16,7 @@ use std::{
 
 use concordat_proto::ordering::v1::NodeAddress;
 use group_log::fork::GatewayId;
-use mls_gateway::demls::Store;
+use mls_gateway::store::Store;
 use ordering_service::{
     config::{Profile, Waits},
     node::Node,

@@ -6,12 +6,12 @@ use concordat_proto::{
 };
 use proptest::prelude::*;
 
-use super::{
-    super::rows::{decode_key_packages, encode_key_packages},
-    *,
-};
+use super::*;
 use crate::{
-    storage::limits::{CLAIMS_REMEMBERED_PER_CLIENT, KEY_PACKAGES_PER_CLIENT, LAST_RESORTS_PER_CLIENT},
+    storage::{
+        limits::{CLAIMS_REMEMBERED_PER_CLIENT, KEY_PACKAGES_PER_CLIENT, LAST_RESORTS_PER_CLIENT},
+        state::rows::{decode_key_packages, encode_key_packages},
+    },
     types::DIRECTORY,
 };
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use group_log::{GroupId, fork::GatewayId};
-use mls_gateway::demls::{GroupRows, Times};
+use mls_gateway::{demls::Times, store::GroupRows};
 use tonic::Code;
 
 use super::site::{GROUP, Site, add, after, create, in_front_of, made_in, provisional, times};

@@ -9,7 +9,7 @@ use concordat_proto::{
     },
 };
 use group_log::{EntryId, StateId};
-use mls_gateway::demls::{CLUSTER_KEY, GATEWAY_KEY};
+use mls_gateway::relay::{CLUSTER_KEY, GATEWAY_KEY};
 use service_kit::net::{Connector, tcp_network};
 use tonic::{
     Code, Request, Status,

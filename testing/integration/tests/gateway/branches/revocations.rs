@@ -7,9 +7,9 @@ use concordat_proto::{
     gateway::v1::{GetTimeRequest, ListDgroupsRequest, dimls_groups_client::DimlsGroupsClient},
 };
 use mls_gateway::{
-    demls::Store,
     dimls::DimlsParts,
     server::{DemlsParts, Gateway},
+    store::Store,
 };
 use service_kit::{cut::CutNetwork, net::tcp_network, rng::Randomness, status::StatusFacts};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -16,7 +16,7 @@ use group_log::{
     fork::{BranchEntry, GatewayId},
     hash,
 };
-use mls_gateway::{demls::Reach, limits::RELAY_HEARTBEAT};
+use mls_gateway::{limits::RELAY_HEARTBEAT, relay::Reach};
 use service_kit::net::tcp_network;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, transport::Server};

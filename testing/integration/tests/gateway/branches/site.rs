@@ -148,7 +148,7 @@ impl Site {
         let dir = self.dir.clone();
         let mut left = 200;
         // The storage is closed when the last task that holds it has ended.
-        while left > 0 && mls_gateway::demls::Store::open(&dir, &Randomness::from_os()).is_err() {
+        while left > 0 && mls_gateway::store::Store::open(&dir, &Randomness::from_os()).is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
             left -= 1;
         }

@@ -1,5 +1,10 @@
 //! Everything that the parts of one node share.
 
+pub(crate) mod backup_age;
+pub(crate) mod disk_pressure;
+pub(crate) mod quorum;
+pub(crate) mod replicas;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -18,15 +23,14 @@ use service_kit::{
 };
 use tokio_util::sync::CancellationToken;
 
+use self::{quorum::Quorum, replicas::Cells};
 use crate::{
-    cells::{self, Cells},
     config::Config,
-    error::{ApiError, wrong_shard},
+    error::ApiError,
     hub::Hub,
     limits,
     metrics::NodeMetrics,
     placement::Placement,
-    quorum::Quorum,
     raft::{
         clocks::Clocks,
         identity::{Cluster, Identity, Stranger},
@@ -37,6 +41,7 @@ use crate::{
         shards::{ShardParts, Shards, SharedShards, StartError},
         timing::{Metronome, Timing},
     },
+    refusals::wrong_shard,
     storage::{
         Storage,
         cell::{DiskCell, Stage},
@@ -215,7 +220,7 @@ impl Node {
         };
         let bootstrapped = if self.config.cell.is_main() { cluster.data_shards } else { 0 };
         self.shards.set(Box::pin(Shards::start(bootstrapped, parts)).await?);
-        Box::pin(cells::refresh(self)).await
+        Box::pin(replicas::refresh(self)).await
     }
 
     /// Fails if a peer has proved that this node's disk was rolled back.

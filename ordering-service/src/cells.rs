@@ -2,70 +2,24 @@
 //!
 //! Every node has a copy of the directory, and follows the catalogue in that copy. A cluster without a catalogue is the single cell `main/1`.
 
-pub(crate) mod change;
-pub(crate) mod moves;
-mod name;
-pub(crate) mod origin;
-mod replicas;
-pub(crate) mod restored;
-pub(crate) mod rules;
-mod silence;
-
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use concordat_proto::{
     catalogue::MAIN_CELL,
     ordering::v1::{Catalogue, CellMember, CellShard, RemoteShard},
 };
 use service_kit::{clock::ticker, metrics::GaugeSet};
-use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
-pub use self::name::CellName;
 use crate::{
+    catalogue::rules,
     consensus::linearize,
     error::ApiError,
     limits,
-    node::Node,
-    raft::{
-        peer::Complaints,
-        shards::{Shards, StartError},
-    },
-    storage::cell::Stage,
+    node::{Node, replicas::refresh},
+    raft::{peer::Complaints, shards::Shards},
     types::{DIRECTORY, NodeId, NodeInfo, ShardId},
 };
-
-/// This node's view of the catalogue.
-#[derive(Default)]
-pub(crate) struct Cells {
-    /// Published only after this node has opened the shards that it lists for this cell.
-    pub(crate) catalogue: watch::Sender<Option<Arc<Catalogue>>>,
-    is_in_service: AtomicBool,
-    refreshing: Mutex<()>,
-    /// Closed replicas of which bytes may remain on the disk.
-    pub(crate) to_erase: parking_lot::Mutex<BTreeSet<ShardId>>,
-    /// Empty unless this node leads a shard whose move is waiting.
-    pub(crate) move_waits_for: parking_lot::Mutex<String>,
-}
-
-impl Cells {
-    /// The initial state, before the node has read its copy of the directory.
-    pub(crate) fn new(is_in_service: bool) -> Self {
-        Self { is_in_service: is_in_service.into(), ..Self::default() }
-    }
-
-    /// False while the node is waiting to join its cell, and after that cell was given up.
-    pub(crate) fn is_in_service(&self) -> bool {
-        self.is_in_service.load(Ordering::Relaxed)
-    }
-}
 
 /// Follows the catalogue until `stop`.
 pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
@@ -84,30 +38,6 @@ pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
         }
     };
     stop.run_until_cancelled(follow).await;
-}
-
-/// Reads the catalogue from the local copy of the directory, and opens the shards that it assigns to this node's cell.
-pub(crate) async fn refresh(node: &Node) -> Result<(), StartError> {
-    let Some(shards) = node.shards.get() else { return Ok(()) };
-    let _one_at_a_time = node.cells.refreshing.lock().await;
-    let Some(catalogue) = shards.directory().reader().catalogue()? else { return Ok(()) };
-    // A node that restarts in a cut-off region must not forget what its copy had, because no leader can tell it again.
-    node.storage.sync_committed(DIRECTORY).await?;
-    let (own, disk_id) = (node.storage.cell(), &node.identity.disk_id[..]);
-    let is_member = rules::cell_of(&catalogue, disk_id) == Some(own.name.as_str());
-    // First, so that a node of an ended generation never reports its replicas with the new one.
-    node.cells.is_in_service.fetch_and(is_member, Ordering::Relaxed);
-    if node.catalogue().is_none_or(|known| known.version != catalogue.version) {
-        replicas::follow(node, shards, &catalogue, is_member).await?;
-        tracing::info!(version = catalogue.version, cell = %own.name, "applied the catalogue of cells");
-        let catalogue = Arc::new(catalogue);
-        node.clock.follow(catalogue.clone());
-        node.cells.catalogue.send_replace(Some(catalogue));
-        // A shard that has arrived may have Welcomes for the inboxes that are followed here.
-        node.hub.all_changed();
-    }
-    node.cells.is_in_service.store(is_member && own.stage != Stage::Restored, Ordering::Relaxed);
-    Ok(())
 }
 
 /// Returns once this node has every change of the directory, the catalogue included, that was accepted before the call.

@@ -33,18 +33,19 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
-use super::{Relay, repair::known};
 use crate::{
-    demls::{Group, GroupError, Registry, group::Digest, read_log},
+    demls::{Digest, Group, GroupError, Registry, branch_entries, known, read_log},
     dimls::Exchange,
     directory::SiteDirectory,
     error::GatewayError,
+    files::{Files, LaterFiles},
     grpc,
     limits::{
-        BRANCH_IDS_MAX, BRANCH_PAGE_BYTES, DIRECTORY_SHARD, KEY_REQUEST_BYTES_MAX, LOG_BATCH_ENTRIES,
-        RELAY_DIGEST_PAUSE, RELAY_DIGESTS_MAX, RELAY_HEARTBEAT, RELAY_HOPS_MAX, RELAY_MESSAGE_BYTES_MAX,
+        BRANCH_PAGE_BYTES, DIRECTORY_SHARD, KEY_REQUEST_BYTES_MAX, LOG_BATCH_ENTRIES, RELAY_DIGEST_PAUSE,
+        RELAY_DIGESTS_MAX, RELAY_HEARTBEAT, RELAY_HOPS_MAX, RELAY_MESSAGE_BYTES_MAX,
     },
     metrics,
+    relay::Relay,
 };
 
 /// Messages that wait for a listener; one that does not read is cut off.
@@ -55,6 +56,7 @@ pub(crate) struct RelayApi {
     relay: Arc<Relay>,
     registry: Arc<Registry>,
     site: Option<Arc<SiteDirectory>>,
+    files: LaterFiles,
     /// host:port that others reach this gateway at.
     address: String,
     /// A link that is older is ended, so that its listener opens it anew over a new connection.
@@ -69,15 +71,16 @@ impl RelayApi {
         relay: Arc<Relay>,
         registry: Arc<Registry>,
         site: Option<Arc<SiteDirectory>>,
+        files: LaterFiles,
         address: String,
         drain: Drain,
     ) -> Self {
-        Self { relay, registry, site, address, link_age: Duration::MAX, drain }
+        Self { relay, registry, site, files, address, link_age: Duration::MAX, drain }
     }
 }
 
 /// Serves other gateways, which `gatekeeper` tells from others, until the process stops: the relay, and the streams of DiMLS groups.
-pub(crate) async fn serve(
+pub(crate) async fn serve_relay(
     incoming: Incoming,
     api: RelayApi,
     mesh: Option<Exchange>,
@@ -116,9 +119,9 @@ impl RelayApi {
         Ok(site.ok_or(GatewayError::NotYours("only a linked gateway of the same site can ask this"))?)
     }
 
-    fn files_for<T>(&self, request: &Request<T>) -> Result<Arc<crate::files::Files>, Status> {
+    fn files_for<T>(&self, request: &Request<T>) -> Result<Arc<Files>, Status> {
         self.common_site(request)?;
-        Ok(self.relay.files().ok_or(GatewayError::NotYours("attachments are disabled at this gateway"))?)
+        Ok(self.files.get().ok_or(GatewayError::NotYours("attachments are disabled at this gateway"))?)
     }
 
     async fn sequence_here(
@@ -238,7 +241,7 @@ impl RelayService for RelayApi {
         let pb::FetchBranchRequest { group_id, have, from_arrival } = request.into_inner();
         let group = self.held(group_id)?;
         // Only for a neighbour, whose state is dropped with its link.
-        if self.relay.state.lock().neighbours.contains_key(&asker) {
+        if self.relay.neighbours().contains(&asker) {
             group.peer(&asker, |peer| peer.has = peer.has.max(from_arrival));
         }
         Ok(Response::new(group.lacking(from_arrival, &known(&have)?).await.map_err(GatewayError::from)?))
@@ -349,15 +352,6 @@ impl RelayService for RelayApi {
     }
 }
 
-/// Reads the entries that came in one request.
-pub(crate) fn branch_entries(entries: Vec<log::BranchEntry>) -> Result<Vec<BranchEntry>, GatewayError> {
-    if entries.len() > BRANCH_IDS_MAX {
-        return Err(GatewayError::bad_field("entries", format!("at most {BRANCH_IDS_MAX}"), entries.len()));
-    }
-    let entries = entries.into_iter().map(BranchEntry::try_from).collect::<Result<Vec<_>, _>>();
-    entries.map_err(GatewayError::bad_wire)
-}
-
 /// How often a request may still be passed on after this time.
 fn hops(left: u32) -> Result<u32, GatewayError> {
     match left {
@@ -407,7 +401,7 @@ async fn tell(api: RelayApi, listener: GatewayId, messages: mpsc::Sender<Result<
             () = messages.closed() => return,
         };
         reach.borrow_and_update();
-        let announcement = api.relay.state.lock().reach.announcement(&listener);
+        let announcement = api.relay.announcement(&listener);
         if send(&messages, link_message::Message::Reach(announcement)).await.is_err() {
             return;
         }

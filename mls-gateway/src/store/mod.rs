@@ -6,6 +6,7 @@
 mod catalogue;
 mod directory;
 mod erasure;
+mod leaves;
 mod lost;
 mod provisional;
 mod queue;
@@ -23,7 +24,8 @@ use std::{
     },
 };
 
-pub(super) use self::stamps::stamp_of;
+pub use self::leaves::Leaves;
+pub(crate) use self::stamps::stamp_of;
 use group_log::{
     DecodeError, GroupId, ReadError,
     fork::{FollowError, GatewayId},

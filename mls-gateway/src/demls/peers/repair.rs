@@ -16,12 +16,13 @@ use tokio::{sync::Notify, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use super::{Neighbour, Relay, within};
 use crate::{
-    demls::{Group, Registry, group::Digest, store::StoredEntry},
+    demls::{Group, Registry, group::Digest},
     error::GatewayError,
-    limits::{RELAY_HAVE_MAX, RELAY_REQUEST_TIMEOUT},
+    limits::{BRANCH_IDS_MAX, RELAY_HAVE_MAX, RELAY_REQUEST_TIMEOUT},
     metrics,
+    relay::{Neighbour, Relay, within},
+    store::StoredEntry,
 };
 
 /// What could not be had yet is looked at again after this long.
@@ -246,9 +247,18 @@ pub(crate) fn named(entry: &log::Entry) -> Result<Vec<EntryId>, GatewayError> {
 }
 
 /// Ids that an asker names as known.
-pub(super) fn known(have: &[bytes::Bytes]) -> Result<BTreeSet<EntryId>, GatewayError> {
+pub(crate) fn known(have: &[bytes::Bytes]) -> Result<BTreeSet<EntryId>, GatewayError> {
     if have.len() > RELAY_HAVE_MAX {
         return Err(GatewayError::bad_field("have", format!("at most {RELAY_HAVE_MAX} ids"), have.len()));
     }
     have.iter().map(|id| convert::entry_id("have", id).map_err(GatewayError::bad_wire)).collect()
+}
+
+/// Reads the entries that came in one request.
+pub(crate) fn branch_entries(entries: Vec<log::BranchEntry>) -> Result<Vec<BranchEntry>, GatewayError> {
+    if entries.len() > BRANCH_IDS_MAX {
+        return Err(GatewayError::bad_field("entries", format!("at most {BRANCH_IDS_MAX}"), entries.len()));
+    }
+    let entries = entries.into_iter().map(BranchEntry::try_from).collect::<Result<Vec<_>, _>>();
+    entries.map_err(GatewayError::bad_wire)
 }

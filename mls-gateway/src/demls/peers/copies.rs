@@ -6,18 +6,19 @@ use concordat_proto::relay::v1 as pb;
 use group_log::{EntryId, fork::GatewayId};
 use tokio::{sync::mpsc, time::timeout};
 
-use super::{Relay, within};
 use crate::{
-    demls::{Group, StoreError},
+    demls::Group,
     limits::{
         BRANCH_IDS_MAX, BRANCH_PAGE_BYTES, RELAY_REQUEST_TIMEOUT, REPORTER_BUSY_WAIT, REPORTER_IDLE_WAIT,
         SECOND_COPY_TIMEOUT,
     },
+    relay::{Relay, within},
+    store::StoreError,
 };
 
 /// What is known of one neighbour in one group. Forgotten with the link: a power failure may make it use arrival numbers again.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::demls) struct PeerState {
+pub(crate) struct PeerState {
     /// It has this gateway's queue below this arrival number.
     pub has: u64,
     /// This gateway has its queue below this one.
@@ -29,12 +30,12 @@ pub(in crate::demls) struct PeerState {
 
 impl Group {
     /// Reads or changes what is known of a neighbour.
-    pub(super) fn peer<T>(&self, id: &GatewayId, with: impl FnOnce(&mut PeerState) -> T) -> T {
+    pub(crate) fn peer<T>(&self, id: &GatewayId, with: impl FnOnce(&mut PeerState) -> T) -> T {
         with(self.peers.lock().entry(*id).or_default())
     }
 
     /// The next entries of the queue that an asker does not name.
-    pub(super) async fn lacking(
+    pub(crate) async fn lacking(
         &self,
         mut from: u64,
         have: &BTreeSet<EntryId>,
@@ -65,7 +66,7 @@ impl Relay {
     /// Has neighbours write what they lack of the queue. Completes with the first that has all of it; the others go on. One that lacks more
     /// than a page gets nothing, since the newest entry must not overtake: it fetches the queue by itself.
     pub(crate) async fn second_copy(self: &Arc<Self>, group: &Arc<Group>) -> bool {
-        let neighbours = self.state.lock().neighbours.clone();
+        let neighbours = self.clients();
         let (done, mut stored) = mpsc::channel(neighbours.len().max(1));
         for (id, mut client) in neighbours {
             let (relay, group, done) = (Arc::clone(self), Arc::clone(group), done.clone());
@@ -88,21 +89,9 @@ impl Relay {
         timeout(SECOND_COPY_TIMEOUT, stored.recv()).await.is_ok_and(|stored| stored.is_some())
     }
 
-    /// If another gateway of this site should report a group: how long the oldest entry may wait for it. That is the first by rendezvous
-    /// hashing of those whose line is up.
+    /// If another gateway of this site should report a group: how long the oldest entry may wait for it.
     pub(in crate::demls) fn wait_for_reporter(&self, group: &Group, is_direct: bool) -> Option<Duration> {
-        let state = self.state.lock();
-        if !self.is_site || state.sites.is_empty() {
-            return None;
-        }
-        let routes = state.reach.routes();
-        let is_up = |id: &GatewayId| match routes.get(id) {
-            Some(route) => state.sites.contains(id) && route.quorum.contains(&group.shard),
-            None => is_direct,
-        };
-        let reporter =
-            state.reach.sequencers(&group.id).into_iter().find(is_up).filter(|id| *id != self.own)?;
-        drop(state);
+        let reporter = self.reporter(&group.id, group.shard, is_direct)?;
         let peer = group.peer(&reporter, |peer| *peer);
         // With a longer log it has seen entries recorded that are still in the queue here.
         let is_busy = peer.backlog_entries > 0 || group.log_seq().is_ok_and(|own| own < peer.log_seq);

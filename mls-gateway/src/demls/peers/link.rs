@@ -9,14 +9,14 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming, transport::Endpoint};
 
-use super::{Neighbour, Relay, repair::Repair};
+use super::repair::Repair;
 use crate::{
     demls::Registry,
     error::GatewayError,
     limits::{
         CONNECT_TIMEOUT, RELAY_DIGESTS_MAX, RELAY_MESSAGE_BYTES_MAX, RELAY_RECONNECT_PAUSE, RELAY_SILENCE_MAX,
     },
-    metrics,
+    relay::{Neighbour, Relay},
 };
 
 /// Listens to the peers at these addresses (`host:port`), for good.
@@ -102,15 +102,8 @@ impl Peer {
         let Some((neighbour, hello, mut messages)) = self.open().await? else { return Ok(()) };
         tracing::info!(peer = self.peer, gateway = ?neighbour, "a peer is reachable");
         let link = Link { relay: &self.relay, registry: &self.registry, neighbour };
-        if hello.is_site {
-            let mut state = self.relay.state.lock();
-            state.sites.insert(neighbour);
-            if self.relay.is_site && hello.site == self.registry.paths().cluster.site {
-                state.same_site.insert(neighbour);
-            }
-        }
-        self.relay.state.lock().neighbours.insert(neighbour, self.client.clone());
-        metrics::relay_links(self.relay.links());
+        let has_own_name = hello.site == self.registry.paths().cluster.site;
+        self.relay.connect(neighbour, self.client.clone(), hello.is_site, has_own_name);
         let repair = Repair::start(
             Arc::clone(&self.relay),
             Arc::clone(&self.registry),
@@ -128,11 +121,7 @@ impl Peer {
                 }
             };
             match message {
-                Message::Reach(reach) => {
-                    if link.relay.state.lock().reach.announced(neighbour, &reach) {
-                        link.relay.changed.send_replace(());
-                    }
-                }
+                Message::Reach(reach) => link.relay.announced(neighbour, &reach),
                 Message::Digests(digests) if digests.groups.len() <= RELAY_DIGESTS_MAX => {
                     repair.heard(digests.groups);
                 }
@@ -179,16 +168,10 @@ struct Link<'r> {
 
 impl Drop for Link<'_> {
     fn drop(&mut self) {
-        let mut state = self.relay.state.lock();
-        state.neighbours.remove(&self.neighbour);
-        state.sites.remove(&self.neighbour);
-        state.same_site.remove(&self.neighbour);
-        state.reach.cut(&self.neighbour);
-        metrics::relay_links(state.neighbours.len());
-        drop(state);
-        for group in self.registry.all() {
-            group.peers.lock().remove(&self.neighbour);
-        }
-        self.relay.changed.send_replace(());
+        self.relay.disconnect(&self.neighbour, || {
+            for group in self.registry.all() {
+                group.peers.lock().remove(&self.neighbour);
+            }
+        });
     }
 }

@@ -13,7 +13,7 @@ use concordat_proto::{
 };
 
 use crate::{
-    cells::rules::{Rejection, cell_mut},
+    catalogue::rules::{Rejection, cell_mut},
     types::{NodeId, ShardId},
 };
 
@@ -105,7 +105,7 @@ pub(crate) fn has_been_elsewhere(shard: &CellShard) -> bool {
 
 /// Ends the stage that the shard's leader has completed, unless the shard has changed since it was `seen`. `disks` has the cell of each disk
 /// in the cluster.
-pub(super) fn advance(catalogue: &mut Catalogue, seen: &CellShard, disks: &[(Bytes, String)]) {
+pub(crate) fn advance(catalogue: &mut Catalogue, seen: &CellShard, disks: &[(Bytes, String)]) {
     let generation = catalogue.shard_generation(seen.shard);
     let Some(shard) = catalogue.shards.iter_mut().find(|shard| *shard == seen) else { return };
     match seen.moving() {
@@ -174,7 +174,9 @@ fn transfer(other_cell: &str, stage: MoveStage) -> Option<ShardMove> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cells::rules::{Candidate, add_shards, admit, give_up, initial, retire, start_new_cluster};
+    use crate::catalogue::rules::{
+        Candidate, add_shards, admit, give_up, initial, retire, start_new_cluster,
+    };
 
     const CELLS: [&str; 3] = ["main/1", "eu/1", "eu/2"];
 

@@ -10,8 +10,7 @@ use concordat_proto::{
     raft::v1::BackupOrigin,
 };
 
-use super::rules::Rejection;
-use crate::{limits::FORMER_CLUSTERS, storage::cell::Origin};
+use crate::{catalogue::rules::Rejection, limits::FORMER_CLUSTERS, storage::cell::Origin};
 
 impl From<Origin> for BackupOrigin {
     fn from(
@@ -95,7 +94,8 @@ pub(crate) fn check(
 mod tests {
     use concordat_proto::ordering::v1::{MoveStage, ShardMove};
 
-    use super::{super::rules::initial, *};
+    use super::*;
+    use crate::catalogue::rules::initial;
 
     fn backup(cluster_id: &str, last_restriction: u64, tag: u8) -> Origin {
         Origin {

@@ -18,9 +18,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    disk_pressure,
     limits::{COPY_LAG_MARKS, COPY_STALE_AFTER, QUORUM_SAMPLE_INTERVAL},
-    node::Node,
+    node::{Node, disk_pressure},
     raft::{identity::Identity, reach::LeaderProof, shard::Shard},
     types::{DIRECTORY, NodeId, ShardId},
 };

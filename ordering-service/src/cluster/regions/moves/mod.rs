@@ -1,7 +1,6 @@
 //! Moves a shard to another cell. An operator writes the move to the catalogue, and whichever node leads the shard carries it out.
 
 mod next;
-pub(crate) mod rules;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,21 +18,18 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::next::{Step, Target, View, next};
-use super::{
-    catch_up, cell_of,
-    change::{nodes_of, parse_cell, responding, update},
-    observe,
-};
+use super::change::{nodes_of, parse_cell, responding, update};
 use crate::{
+    catalogue::moves,
+    cells::{catch_up, cell_of, observe},
     cluster::{
         change::{carry_out, write},
         describe,
     },
     consensus::linearize,
-    disk_pressure,
     error::ApiError,
     limits,
-    node::Node,
+    node::{Node, disk_pressure},
     raft::{
         shard::{MemberChange, Shard, SharedShard},
         wire::node_out,
@@ -49,7 +45,7 @@ pub(crate) async fn start(node: &Node, mut request: MoveShardRequest) -> Result<
     update(node, |catalogue| {
         let (before, nodes) = (catalogue.shard(shard).cloned(), nodes_of(node, cell));
         let disks: Vec<_> = nodes.iter().map(|(id, info, _)| (*id, disk_of(info))).collect();
-        rules::start(catalogue, &request, &disks)?;
+        moves::start(catalogue, &request, &disks)?;
         let Some(before) = before.filter(|before| before.transfer.is_none() && before.cell != cell) else {
             return Ok(());
         };
@@ -198,7 +194,7 @@ async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, A
     linearize(node, shard).await?;
     let Some(listed) = moving(node).filter(|listed| listed.shard == shard.id()) else { return Ok(None) };
     let stage = listed.moving().map_or(MoveStage::Unspecified, |(stage, _)| stage);
-    let destination = rules::destination_of(&listed);
+    let destination = moves::destination_of(&listed);
     let targets = targets(node, shard, destination).await;
     let is_committed = *shard.reader().membership().membership() == membership;
     if !leads(node, shard) || !is_committed || shard.membership() != membership {
@@ -251,7 +247,7 @@ async fn take_step(node: &Node, shard: &SharedShard) -> Result<Option<String>, A
 
 async fn advance(node: &Node, seen: &CellShard) -> Result<(), ApiError> {
     update(node, |catalogue| {
-        rules::advance(catalogue, seen, &disks(node));
+        moves::advance(catalogue, seen, &disks(node));
         Ok(())
     })
     .await
@@ -293,7 +289,7 @@ async fn targets(node: &Node, shard: &Shard, cell: &str) -> Vec<Target> {
 /// Whether a node may be added to a shard, or promoted in it, on request. A request that was made for the shard's former cell may come late.
 pub(crate) async fn may_join(node: &Node, shard: &Shard, member: &NodeInfo) -> Result<bool, ApiError> {
     let listed = || node.catalogue()?.shard(shard.id()).cloned();
-    if !listed().is_some_and(|listed| rules::has_been_elsewhere(&listed)) {
+    if !listed().is_some_and(|listed| moves::has_been_elsewhere(&listed)) {
         return Ok(true);
     }
     catch_up(node).await?;

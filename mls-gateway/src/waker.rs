@@ -18,12 +18,6 @@ use lru::LruCache;
 use service_kit::{clock::ticker, tls::TlsError};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{
-    WakeupParts, Wakeups,
-    agenda::Due,
-    lane::Lane,
-    push::{Push, Woken},
-};
 use crate::{
     cluster::Final,
     delivery::Delivery,
@@ -34,6 +28,7 @@ use crate::{
         WAKE_TOPICS_MAX, WAKEUPS_TAKEN_MAX,
     },
     metrics,
+    wakeups::{Due, Lane, Push, WakeupParts, Wakeups, Woken},
 };
 
 /// Looks after what [`Wakeups`] was told.

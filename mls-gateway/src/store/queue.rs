@@ -12,7 +12,7 @@ use super::{
     ARRIVAL, BRANCH, BRANCH_LEAVES, GroupRows, QUEUE, RECORDED, SENT, Store, StoreError, named, numbered,
     prefix,
 };
-use crate::demls::members::Leaves;
+use crate::store::Leaves;
 
 /// An entry in the queue.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use super::{
     BRANCH_LEAVES, COMMIT, Dequeued, ENTRY, FORK, GROUP, HEAD, LEAVES, MEMBER, OF_A_GROUP, Promise, RECENT,
     RECORD, RECORDED, Store, StoreError, end_of, named, numbered, prefix,
 };
-use crate::demls::members::Leaves;
+use crate::store::Leaves;
 
 /// One group in the storage. Reads what was written last, durable or not.
 #[derive(Clone)]

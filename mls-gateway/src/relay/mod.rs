@@ -2,11 +2,7 @@
 //!
 //! A gateway listens to each peer that it is configured with; a peer that it hears is a neighbour. So peers must name one another.
 
-mod copies;
-mod link;
 mod reach;
-mod repair;
-mod server;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,15 +19,11 @@ use concordat_proto::{
     },
     relay::v1::{self as pb, relay_client::RelayClient, sequence_response},
 };
-pub(super) use copies::PeerState;
 use futures::TryFutureExt;
 use group_log::{GroupId, account::Restriction, fork::GatewayId};
-pub(crate) use link::listen_to_peers;
 use parking_lot::Mutex;
 use prost::Message;
 pub use reach::Reach;
-pub(crate) use repair::{named, with_bodies};
-pub(crate) use server::{RelayApi, branch_entries, serve};
 use service_kit::channel::Channel;
 use tokio::{sync::watch, time::timeout};
 use tonic::{
@@ -43,9 +35,10 @@ use crate::{
     cluster::{Final, is_final},
     error::GatewayError,
     limits::{
-        DIRECTORY_SHARD, RELAY_FORWARD_TIMEOUT, RELAY_HOPS_MAX, RELAY_REQUEST_TIMEOUT,
+        DIRECTORY_SHARD, FILE_FORWARD_TIMEOUT, RELAY_FORWARD_TIMEOUT, RELAY_HOPS_MAX, RELAY_REQUEST_TIMEOUT,
         RELAYED_RESTRICTIONS_BYTES_MAX,
     },
+    metrics,
 };
 
 /// The metadata key in which a gateway names itself to another: its 16 bytes.
@@ -57,13 +50,11 @@ pub(crate) type Neighbour = RelayClient<Channel>;
 
 /// The neighbours, and what can be asked of them.
 pub struct Relay {
-    own: GatewayId,
-    is_site: bool,
-    cluster: watch::Receiver<Option<String>>,
+    pub(crate) own: GatewayId,
+    pub(crate) is_site: bool,
+    pub(crate) cluster: watch::Receiver<Option<String>>,
     state: Mutex<State>,
     changed: watch::Sender<()>,
-    /// This gateway's attachments, which are set up after the relay.
-    pub(crate) files: std::sync::OnceLock<std::sync::Weak<crate::files::Files>>,
 }
 
 struct State {
@@ -80,19 +71,69 @@ impl Relay {
     pub fn new(own: GatewayId, is_site: bool, cluster: watch::Receiver<Option<String>>) -> Arc<Self> {
         let (neighbours, sites, same_site) = Default::default();
         let state = State { reach: Reach::new(own), neighbours, sites, same_site };
-        Arc::new(Self {
-            own,
-            is_site,
-            cluster,
-            state: Mutex::new(state),
-            changed: watch::Sender::new(()),
-            files: Default::default(),
-        })
+        Arc::new(Self { own, is_site, cluster, state: Mutex::new(state), changed: watch::Sender::new(()) })
     }
 
     /// Completes when somebody is reached or not reached any more, or reaches a quorum or none any more.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
+    }
+
+    /// Makes a peer that is heard a neighbour.
+    pub(crate) fn connect(&self, id: GatewayId, client: Neighbour, is_site: bool, has_own_name: bool) {
+        let mut state = self.state.lock();
+        if is_site {
+            state.sites.insert(id);
+            if self.is_site && has_own_name {
+                state.same_site.insert(id);
+            }
+        }
+        state.neighbours.insert(id, client);
+        metrics::relay_links(state.neighbours.len());
+    }
+
+    /// Forgets a neighbour. `forget` deletes what others know of it, before anybody is told of the change.
+    pub(crate) fn disconnect(&self, id: &GatewayId, forget: impl FnOnce()) {
+        let mut state = self.state.lock();
+        state.neighbours.remove(id);
+        state.sites.remove(id);
+        state.same_site.remove(id);
+        state.reach.cut(id);
+        metrics::relay_links(state.neighbours.len());
+        drop(state);
+        forget();
+        self.changed.send_replace(());
+    }
+
+    /// Notes whom a neighbour reaches.
+    pub(crate) fn announced(&self, by: GatewayId, reach: &pb::Reach) {
+        if self.state.lock().reach.announced(by, reach) {
+            self.changed.send_replace(());
+        }
+    }
+
+    /// Whom this gateway reaches, as it tells one listener.
+    pub(crate) fn announcement(&self, to: &GatewayId) -> pb::Reach {
+        self.state.lock().reach.announcement(to)
+    }
+
+    pub(crate) fn clients(&self) -> BTreeMap<GatewayId, Neighbour> {
+        self.state.lock().neighbours.clone()
+    }
+
+    /// The other gateway of this site that should report a group, if there is one. That is the first by rendezvous hashing of those whose
+    /// line is up.
+    pub(crate) fn reporter(&self, group: &GroupId, shard: u32, is_direct: bool) -> Option<GatewayId> {
+        let state = self.state.lock();
+        if !self.is_site || state.sites.is_empty() {
+            return None;
+        }
+        let routes = state.reach.routes();
+        let is_up = |id: &GatewayId| match routes.get(id) {
+            Some(route) => state.sites.contains(id) && route.quorum.contains(&shard),
+            None => is_direct,
+        };
+        state.reach.sequencers(group).into_iter().find(is_up).filter(|id| *id != self.own)
     }
 
     /// The shards whose quorum this gateway reaches by itself.
@@ -150,10 +191,6 @@ impl Relay {
         within(RELAY_REQUEST_TIMEOUT, client.share_residents(request)).await.map(drop)
     }
 
-    pub(crate) fn files(&self) -> Option<Arc<crate::files::Files>> {
-        self.files.get()?.upgrade()
-    }
-
     /// Finds or reads an attachment at another gateway of this site.
     pub(crate) async fn ask_store(
         &self,
@@ -177,11 +214,7 @@ impl Relay {
         through: GatewayId,
         request: pb::ForwardFileRequest,
     ) -> Result<pb::ForwardFileResponse, Status> {
-        within(
-            crate::files::FORWARD_TIMEOUT,
-            self.neighbour(Some(through))?.forward_file(self.signed(request)),
-        )
-        .await
+        within(FILE_FORWARD_TIMEOUT, self.neighbour(Some(through))?.forward_file(self.signed(request))).await
     }
 
     /// The restrictions after a number that a neighbour has, and the number up to which they complete the list. Fails if the neighbour has
@@ -237,7 +270,7 @@ impl Relay {
         outcome.outcome.filter(is_final).ok_or(GatewayError::OutcomeUnknown)
     }
 
-    async fn pass_on(&self, request: pb::ForwardRequest) -> Result<Outcome, Status> {
+    pub(crate) async fn pass_on(&self, request: pb::ForwardRequest) -> Result<Outcome, Status> {
         let next = self.state.lock().reach.to_quorum(request.shard);
         let mut client = self.neighbour(next)?;
         let answer = within(RELAY_FORWARD_TIMEOUT, client.forward(self.signed(request))).await?;
@@ -258,7 +291,10 @@ impl Relay {
         verdicts.ok_or(GatewayError::CannotJudge("no other gateway could query the device directory"))
     }
 
-    async fn pass_keys_on(&self, request: pb::CheckKeysRequest) -> Result<pb::CheckKeysResponse, Status> {
+    pub(crate) async fn pass_keys_on(
+        &self,
+        request: pb::CheckKeysRequest,
+    ) -> Result<pb::CheckKeysResponse, Status> {
         let next = self.state.lock().reach.to_quorum(DIRECTORY_SHARD);
         let mut client = self.neighbour(next)?;
         within(RELAY_FORWARD_TIMEOUT, client.check_keys(self.signed(request))).await
@@ -305,13 +341,13 @@ impl Relay {
     }
 
     /// Who asks, if it belongs to the same cluster.
-    fn check(&self, metadata: &MetadataMap) -> Result<GatewayId, Status> {
+    pub(crate) fn check(&self, metadata: &MetadataMap) -> Result<GatewayId, Status> {
         let id = metadata.get_bin(GATEWAY_KEY).and_then(|value| value.to_bytes().ok()).unwrap_or_default();
         let cluster = metadata.get(CLUSTER_KEY).and_then(|value| value.to_str().ok()).unwrap_or_default();
         self.check_peer(&id, cluster)
     }
 
-    fn check_peer(&self, id: &Bytes, cluster: &str) -> Result<GatewayId, Status> {
+    pub(crate) fn check_peer(&self, id: &Bytes, cluster: &str) -> Result<GatewayId, Status> {
         let id = concordat_proto::convert::gateway_id("gateway_id", id).map_err(GatewayError::bad_wire)?;
         match self.cluster.borrow().as_deref() {
             Some(own) if own == cluster => Ok(id),
@@ -335,7 +371,7 @@ fn foreign(expected: &str, got: &str) -> GatewayError {
     ))
 }
 
-async fn within<T>(
+pub(crate) async fn within<T>(
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Status> {

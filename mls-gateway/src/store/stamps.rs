@@ -14,7 +14,7 @@ use super::{GroupRows, STAMPS, StoreError, prefix};
 const UNREPORTED: &str = "unreported;device=a;device=b";
 
 /// The stamp of the leaf at `index`, which names `client`.
-pub(in crate::demls) fn stamp_of(stamps: &Stamps, index: u32, client: Option<&ClientId>) -> Option<Stamp> {
+pub(crate) fn stamp_of(stamps: &Stamps, index: u32, client: Option<&ClientId>) -> Option<Stamp> {
     let of = stamps.0.get(&index)?;
     client
         .filter(|client| of.client == **client || of.client.as_bytes() == UNREPORTED.as_bytes())

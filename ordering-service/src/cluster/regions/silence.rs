@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use concordat_proto::catalogue::MAIN_CELL;
 use tokio::time::{Instant, sleep};
 
-use super::rules::Rejection;
-use crate::{error::ApiError, node::Node, raft::reach::is_quorum, types::NodeId};
+use crate::{
+    catalogue::rules::Rejection, error::ApiError, node::Node, raft::reach::is_quorum, types::NodeId,
+};
 
 /// For each witness, the nodes that have recently answered its pings.
 type Views = BTreeMap<NodeId, BTreeSet<NodeId>>;

@@ -12,28 +12,26 @@ use concordat_proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{
-    CellName, catch_up, cell_of, member,
-    moves::{
-        self,
-        rules::{end_without_leader, leave_foreign},
-    },
-    observe,
-    rules::{self, Candidate, Rejection},
-    shards_of, silence,
-};
+use super::{moves, silence};
 use crate::{
+    catalogue::{
+        CellName,
+        moves::{end_without_leader, leave_foreign},
+        rules::{self, Candidate, Rejection},
+    },
+    cells::{catch_up, cell_of, member, observe, shards_of},
     cluster::{
         bad,
         change::{Answer, administer, unfinished},
     },
     consensus::propose,
     error::ApiError,
-    feature_level::{self, CELLS, MOVES},
+    feature_level::{CELLS, MOVES},
     limits::{self, ADMIN_TIMEOUT},
     node::Node,
     raft::{shard::Shard, wire::node_out},
     types::{DIRECTORY, NodeId, NodeInfo, ShardId},
+    upgrade,
 };
 
 /// The local copy of the catalogue, or version 0.
@@ -63,13 +61,13 @@ pub(super) async fn update(
 
 /// The part of the directory's leader in [`update`].
 pub(crate) async fn store(node: &Node, directory: &Shard, next: Catalogue) -> Result<Answer, ApiError> {
-    feature_level::raise(node, directory).await;
+    upgrade::raise(node, directory).await;
     let (needed, feature) = if rules::needs_moves(&next) {
         (MOVES, "moving shards and retiring cells")
     } else {
         (CELLS, "regions")
     };
-    if !feature_level::is_active(directory, needed) {
+    if !upgrade::is_active(directory, needed) {
         let level =
             |id: &NodeId| if *id == node.identity.node_id { node.rules } else { node.reach.rules(*id) };
         let older: Vec<NodeId> = node.nodes().into_keys().filter(|id| level(id) < needed).collect();

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// How often the reports of the nodes are looked at.
-pub(super) const LOOK: Duration = Duration::from_millis(25);
+pub(crate) const LOOK: Duration = Duration::from_millis(25);
 
 /// Which quorums are reached, and how.
 pub struct Paths {
@@ -59,7 +59,7 @@ impl Paths {
     }
 
     /// Completes when only another gateway reaches the quorum of a shard.
-    pub(super) async fn until_only_another_reaches(&self, shard: u32) {
+    pub(crate) async fn until_only_another_reaches(&self, shard: u32) {
         // Not at the first sight of it: of two gateways on one line, one always connects first.
         loop {
             tokio::time::sleep(SITE_CONNECT_TIMEOUT).await;

@@ -1,6 +1,6 @@
 //! What a node does after it was restored from the backup of a cell. Its progress is stored, so a restart continues it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -12,43 +12,24 @@ use concordat_proto::{
 use group_log::ClientId;
 use tokio::time::sleep;
 
-use super::{catch_up, change::update, member, moves::rules::leave_foreign, origin, refresh, rules};
+use super::{change::update, origin};
 use crate::{
     branches,
+    catalogue::{moves::leave_foreign, rules},
+    cells::{catch_up, member},
     cluster::change::administer,
     consensus::{linearize, propose},
     error::ApiError,
-    eviction, feature_level, limits,
-    node::{Node, blocking},
-    raft::{peer::Complaints, shard::SharedShard, shards::StartError},
+    eviction, limits,
+    node::{Node, blocking, replicas::refresh},
+    raft::{peer::Complaints, shard::SharedShard},
     storage::{
-        ShardReader, StorageError, Vote,
+        ShardReader,
         cell::{DiskCell, Stage},
-        types::Membership,
     },
-    types::{DIRECTORY, NodeId, NodeInfo},
+    types::DIRECTORY,
+    upgrade,
 };
-
-/// A log index above any that a lost cell can have reached, because a shard writes far fewer than 1024 entries in a millisecond.
-/// Positions in inboxes are log indexes, and clients keep them for as long as the cluster id stays the same.
-pub(crate) fn index_after_loss(now_ms: u64) -> u64 {
-    now_ms << 10
-}
-
-/// Forms a shard that may have had a log before its cell was given up. This node is its only voter.
-pub(super) async fn form_after_loss(
-    node: &Node,
-    shard: &SharedShard,
-    voters: BTreeMap<NodeId, NodeInfo>,
-) -> Result<(), StartError> {
-    let members = Membership::new(vec![voters.keys().copied().collect()], voters)
-        .map_err(|error| StorageError::Invalid(error.to_string()))?;
-    // A snapshot is installed atomically, so a crash leaves the shard either formed or empty. No node has the id 0.
-    let (former_leader, index) = (Vote::new_committed(1, 0), index_after_loss(node.clock.now_ms()));
-    let snapshot = node.storage.receive_snapshot(shard.id())?.finish_empty(&former_leader, index, members)?;
-    let installed = shard.install_snapshot(former_leader, snapshot).await;
-    installed.map(drop).map_err(|error| StartError::Raft { shard: shard.id(), message: error.to_string() })
-}
 
 /// Returns when the node has left `stage`, or at once if it is in another one.
 pub(crate) async fn complete(node: &Arc<Node>, stage: Stage) {
@@ -118,7 +99,7 @@ async fn prepare_shards(node: &Arc<Node>) -> Result<(), ApiError> {
 async fn forget(node: &Node, shard: &SharedShard, devices: Vec<ForgetDevice>) -> Result<usize, ApiError> {
     // Only a leader proposes, and other nodes may have joined the cell meanwhile.
     administer(node, shard.id(), Change::HandOver(node.identity.node_id), limits::ADMIN_TIMEOUT).await?;
-    feature_level::raise(node, shard).await;
+    upgrade::raise(node, shard).await;
     let restart = command::Command::ForgetDevices(ForgetDevices { devices, restarts: true });
     match propose(node, shard, Command { command: Some(restart) }).await {
         Some(Outcome::AccountChanged(changed)) => Ok(changed.number as usize),

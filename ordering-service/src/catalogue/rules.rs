@@ -1,7 +1,7 @@
 //! The rules for changing the catalogue. They are pure, and applying one twice is the same as applying it once.
 //!
 //! Invariants:
-//! - A shard keeps its number and its tag, and no two shards share a tag. Only a [move](super::moves::rules) changes its cell.
+//! - A shard keeps its number and its tag, and no two shards share a tag. Only a [move](super::moves) changes its cell.
 //! - A shard is lost only if its cell was given up and the operator names it. It then stays lost.
 //! - A shard's first voters change only if its cell was given up, so each generation forms a shard at most once.
 //! - Only disks of a cell's current generation belong to the cell.
@@ -11,7 +11,7 @@ use concordat_proto::{
     ordering::v1::{Catalogue, Cell, CellMember, CellShard, CellState},
 };
 
-use super::moves::rules::{abandon, has_been_elsewhere, leave_foreign};
+use super::moves::{abandon, has_been_elsewhere, leave_foreign};
 use crate::{
     limits::{CATALOGUE_MEMBERS, DATA_SHARDS},
     types::ShardId,
