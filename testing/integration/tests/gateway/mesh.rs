@@ -213,10 +213,7 @@ async fn what_one_gateway_has_dropped_a_third_may_still_bring() {
     let small = gateway(&path("small"), &[], WIDE, "127.0.0.1:0").await;
     // Told after Ann's stream.
     submit(&mut calls(&small), "bob", messages("bob", 1).remove(0)).await.unwrap();
-    let large_at = {
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        port.local_addr().unwrap().to_string()
-    };
+    let large_at = testbed::Ports::new().take().unwrap().to_string();
     let peers = [small.mesh_address().to_string(), large_at.clone()];
     let behind = gateway(&path("behind"), &peers, WIDE, "127.0.0.1:0").await;
     let mut bob = calls(&behind);

@@ -67,7 +67,7 @@ impl Site {
         })
         .await;
         let token = format!("Bearer {}", folder.tokens().sign("ann", "concordat", 3600).unwrap());
-        let port = tcp_network().listen("127.0.0.1:0".into()).await.unwrap().local_addr().port();
+        let port = testbed::Ports::new().take().unwrap().port();
         Self { dir, token, gateway, port, _cluster: cluster }
     }
 

@@ -626,7 +626,7 @@ async fn what_keeps_a_command_from_its_gateway_is_named_at_once() {
     let ann = Person::new(&service, folder.path(), "ann", 0);
     tokio::task::block_in_place(|| {
         ann.run(&["identity", "ann"]);
-        let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let closed = testbed::Ports::new().take().unwrap();
         let secured = service.url(0).replace("http:", "https:");
         let token = folder.path().join("token");
         // Its payload is {"sub":"bob"}.

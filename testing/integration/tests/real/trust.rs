@@ -207,7 +207,7 @@ async fn an_invitation_that_failed_in_an_outage_is_made_later_unless_it_was_with
     let _cy = service.client("cy").await;
     let group = ann.create_group(NewGroup::default()).await.unwrap();
     drop(ann);
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = testbed::Ports::new().take().unwrap();
     let nowhere = Arc::new(GrpcTransport::new(&format!("http://{closed}"), &id("ann")).unwrap());
     let options = Options { patience: Duration::ZERO, ..Options::default() };
     let ann = Client::new(service.store("ann", "ann"), nowhere, options, Randomness::from_os()).unwrap();
@@ -229,7 +229,7 @@ async fn who_was_removed_in_an_outage_is_out_before_the_next_message() {
     let (bob, mal) = (service.client("bob").await, service.client("mal").await);
     for kind in KINDS {
         let group = group_of(kind, &service.client("ann").await, &[&bob, &mal]).await;
-        let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let closed = testbed::Ports::new().take().unwrap();
         let nowhere = Arc::new(GrpcTransport::new(&format!("http://{closed}"), &id("ann")).unwrap());
         let options = Options { patience: Duration::ZERO, ..Options::default() };
         let ann = Client::new(service.store("ann", "ann"), nowhere, options, Randomness::from_os()).unwrap();

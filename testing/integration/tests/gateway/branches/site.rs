@@ -62,7 +62,9 @@ pub async fn in_front_of(
 ) -> Vec<Site> {
     let mut relays = Vec::new();
     for _ in 0..count {
-        relays.push(tcp_network().listen("127.0.0.1:0".into()).await.unwrap());
+        // A site that restarts must find its address free, whatever other tests do meanwhile.
+        let address = testbed::Ports::new().take().unwrap();
+        relays.push(tcp_network().listen(address.to_string()).await.unwrap());
     }
     let addresses: Vec<String> = relays.iter().map(|relay| relay.local_addr().to_string()).collect();
     let mut sites = Vec::new();
