@@ -213,7 +213,8 @@ async fn what_one_gateway_has_dropped_a_third_may_still_bring() {
     let small = gateway(&path("small"), &[], WIDE, "127.0.0.1:0").await;
     // Told after Ann's stream.
     submit(&mut calls(&small), "bob", messages("bob", 1).remove(0)).await.unwrap();
-    let large_at = testbed::Ports::new().take().unwrap().to_string();
+    // The certificates name only this host.
+    let large_at = format!("127.0.0.1:{}", testbed::Ports::new().take().unwrap().port());
     let peers = [small.mesh_address().to_string(), large_at.clone()];
     let behind = gateway(&path("behind"), &peers, WIDE, "127.0.0.1:0").await;
     let mut bob = calls(&behind);
