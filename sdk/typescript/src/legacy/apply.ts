@@ -8,8 +8,9 @@ import { ConcordatError } from "../error.js"
 import type { ChatMessage, Told } from "../events.js"
 import { deviceOf, personOf } from "../people.js"
 import { follow, PAST_EPOCHS } from "./chain.js"
+import { withdrawInvitations } from "./deferred.js"
 import type { Group } from "./group.js"
-import { compareMembers, tellNewKeys, withdrawInvitations } from "./members.js"
+import { compareMembers, tellNewKeys } from "./members.js"
 import type { Back } from "./voids.js"
 
 /** One group while something is done to it. All of it is stored at once, or nothing. */
@@ -114,6 +115,7 @@ async function committed(draft: Draft, entry: Entry, message: Uint8Array): Promi
     if (!isOwn) return superseded(draft, entry)
     joined(draft, entry.epoch + 1n)
     if (record.knownMembers.length > 0) tell(record.knownMembers, held(draft))
+    withdrawInvitations(record, record.knownMembers, held(draft).members)
     record.knownMembers = []
     return
   }
@@ -126,11 +128,12 @@ async function committed(draft: Draft, entry: Entry, message: Uint8Array): Promi
     draft.mls = next
     superseded(draft, entry)
     if (next.isRemoved) tellNewKeys(draft, before.members, added, entry.seq)
+    // An own removal has replaced older invitations when it was asked for.
+    else withdrawInvitations(record, before.members, next.members)
   }
   record.restored = false
   if (draft.mls.isRemoved) return end(draft, record.leaving ? Status.LEFT : Status.REMOVED, entry.author)
   tell(before.members, draft.mls)
-  withdrawInvitations(draft, before.members, draft.mls.members)
   if (draft.mls.successor) return ended(draft, draft.mls.successor, entry.author)
   if (record.leaving) askToLeave(record)
 }
@@ -165,7 +168,9 @@ async function proposed(draft: Draft, message: Uint8Array): Promise<void> {
   const received = await held(draft)
     .receive(message)
     .catch(() => undefined)
-  if (received?.kind === "handshake") draft.mls = received.next
+  if (received?.kind !== "handshake") return
+  withdrawInvitations(record, held(draft).members, received.next.members)
+  draft.mls = received.next
 }
 
 async function said(draft: Draft, entry: Entry, message: Uint8Array): Promise<void> {

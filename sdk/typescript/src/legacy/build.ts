@@ -1,41 +1,10 @@
 // What goes to the log next: a commit, or the first message that waits. Both are stored before they are sent.
 import { create, toBinary } from "@bufbuild/protobuf"
-import { type Change, ChangeSchema, type Group as GroupRecord, type Outgoing } from "../../gen/concordat/client/v1/state_pb.js"
+import type { Change, Outgoing } from "../../gen/concordat/client/v1/state_pb.js"
 import { SubmitRequestSchema } from "../../gen/concordat/gateway/v1/gateway_pb.js"
 import { isEqual, nameOf } from "../bytes.js"
 import { personOf } from "../people.js"
 import { type Draft, held } from "./apply.js"
-
-/** A change that the program has asked for, by client ids. */
-export interface Wanted {
-  readonly add: Uint8Array[]
-  readonly remove: Uint8Array[]
-  readonly update: boolean
-}
-
-const has = (ids: readonly Uint8Array[], id: Uint8Array) => ids.some((other) => isEqual(other, id))
-
-/** Takes whom `wanted` names out of the deferred changes, because the newer wish counts. `isDeferred`: it goes there itself. */
-export function defer(record: GroupRecord, wanted: Wanted, isDeferred: boolean): void {
-  const stays = (id: Uint8Array) => !has(wanted.add, id) && !has(wanted.remove, id)
-  const old = record.deferred ?? create(ChangeSchema)
-  const add = [...old.add.map(({ clientId }) => clientId).filter(stays), ...(isDeferred ? wanted.add : [])]
-  const remove = [...old.remove.filter(stays), ...(isDeferred ? wanted.remove : [])]
-  const update = wanted.update ? isDeferred : old.update
-  if (add.length === 0 && remove.length === 0 && !update) delete record.deferred
-  else record.deferred = create(ChangeSchema, { add: add.map((clientId) => ({ clientId })), remove, update })
-}
-
-/** Whether an invitation of this client is among the deferred changes. */
-export function isAwaited({ deferred }: GroupRecord, id: Uint8Array): boolean {
-  return deferred?.add.some(({ clientId }) => isEqual(clientId, id)) ?? false
-}
-
-/** Whether the stored change does all that is wanted. */
-export function isUnderWay({ change }: GroupRecord, { add, remove, update }: Wanted): boolean {
-  const added = change?.add.map(({ clientId }) => clientId) ?? []
-  return add.every((id) => has(added, id)) && remove.every((id) => has(change?.remove ?? [], id)) && (!update || change?.update === true)
-}
 
 /** Builds what this client wants in the epoch that the group is in now; nothing, if nothing of it is left to do. */
 export async function build(draft: Draft): Promise<Change | undefined> {

@@ -35,9 +35,10 @@ import {
   unbuild,
   wentBack,
 } from "./apply.js"
-import { build, defer, encryptNext, isAwaited, isUnderWay, type Wanted } from "./build.js"
+import { build, encryptNext } from "./build.js"
 import type { Position } from "./chain.js"
 import type { Client } from "./client.js"
+import { defer, dropCommit, settle, takeOn, type Wanted, wantedBy, withdrawInvitations } from "./deferred.js"
 import { Lacking } from "./lacking.js"
 import { stored } from "./members.js"
 import { findBack, isVoid } from "./voids.js"
@@ -79,6 +80,8 @@ export class Group extends Lacking implements AnyGroup {
   #isCurrent = false
   /** Set while the log is followed. */
   #signal: AbortSignal | undefined
+  /** The calls that are making their changes. Retries wait, so that each call gets the outcome of its own change. */
+  #requests = 0
   #isWorking = false
   #hasNews = false
   /** Messages that were stored since the old ones were last looked at. */
@@ -255,11 +258,12 @@ export class Group extends Lacking implements AnyGroup {
     used: string | undefined,
   ): Promise<void> {
     await this.#edit(async (draft) => {
-      draft.mls = mls
       const { record } = draft
       if (record.knownMembers.length > 0)
         throw new ConcordatError("WELCOME_UNUSABLE", `a resync of ${this.id} is under way, and no Welcome takes its place`)
-      delete record.change
+      dropCommit(record)
+      withdrawInvitations(record, this.#held?.members ?? [], mls.members)
+      draft.mls = mls
       setPastEpochs(draft, at.pastEpochs)
       Object.assign(record, at, { status: Status.ACTIVE, outbox: [], leaving: false, restored: false })
       draft.record.epoch = draft.record.joinedEpoch = mls.epoch
@@ -369,17 +373,29 @@ export class Group extends Lacking implements AnyGroup {
 
   async #finish(signal: AbortSignal): Promise<void> {
     if (this.#record.change) await this.#change()
-    const { deferred } = this.#record
-    // One at a time: somebody who has no KeyPackage keeps nobody else out.
-    if (deferred && (deferred.remove.length > 0 || deferred.update)) await this.#request({ ...deferred, add: [] })
-    // A removal in the log withdraws an invitation.
-    if (deferred?.add.length) await this.sync()
-    for (const { clientId } of deferred?.add ?? []) if (isAwaited(this.#record, clientId)) await this.#retryInvitation(clientId)
+    const failures = this.#requests === 0 ? await this.#retryDeferred() : []
     if (this.#record.outbox.length > 0) await this.#flush()
     await this.#closeIfAlone()
-    if (!this.#mls?.hasCommittable) return
-    await sleep(Math.random() * PROPOSAL_DELAY_MS, signal)
+    if (this.#mls?.hasCommittable) await sleep(Math.random() * PROPOSAL_DELAY_MS, signal)
     if (!signal.aborted && this.#mls?.hasCommittable) await this.#change({ kind: Kind.COMMIT })
+    if (failures.length > 0) throw failures[0]
+  }
+
+  /** Returns the errors of the invitations that have failed for now, which hold nothing else back. */
+  async #retryDeferred(): Promise<unknown[]> {
+    const { add, remove, update } = wantedBy(this.#record.deferred)
+    if (remove.length > 0 || update) await this.#carryOut({ add: [], remove, update })
+    // A removal in the log withdraws an invitation.
+    if (add.length > 0) await this.sync()
+    const failures: unknown[] = []
+    for (const id of add) {
+      if (this.#requests > 0 || !wantedBy(this.#record.deferred).add.some((awaited) => isEqual(awaited, id))) continue
+      await this.#carryOut({ add: [id], remove: [], update: false }).catch((cause) => {
+        if (!this.#isOpen(toConcordatError(cause))) throw cause
+        failures.push(cause)
+      })
+    }
+    return failures
   }
 
   async #closeIfAlone(): Promise<void> {
@@ -467,49 +483,41 @@ export class Group extends Lacking implements AnyGroup {
 
   // --- Changing ---------------------------------------------------------------------------------------------------------------------
 
-  /** Makes a change that the program has asked for. If it fails for now, it is stored and made later. */
+  /** Makes a change that the program has asked for. If it fails for now, it stays stored and is made later. */
   async #request(wanted: Wanted): Promise<void> {
+    // Whoever is a member here may have left, or asked to, since the log was last read. That must not withdraw the invitation.
+    const synced = wanted.add.some((id) => this.#held?.members.some(({ clientId }) => isEqual(clientId, id))) ? this.sync() : undefined
+    await synced?.catch(() => {})
+    this.#requests++
     try {
-      // Whoever is a member here may have left, or asked to, since the log was last read.
-      if (wanted.add.some((id) => this.#held?.members.some(({ clientId }) => isEqual(clientId, id)))) await this.sync()
-      const add = await this.#client.directory.claim(wanted.add)
-      await this.#change({ kind: Kind.COMMIT, add, remove: wanted.remove, update: wanted.update }, ({ record }) => defer(record, wanted, false))
+      await this.#edit(async ({ record }) => isFollowed(record) && defer(record, wanted))
+      await this.#carryOut(wanted, synced)
+    } finally {
+      this.#requests--
+      if (this.#record.deferred || this.#record.change) this.#work()
+    }
+  }
+
+  /** Commits a deferred change, once `ready` has succeeded. */
+  async #carryOut(wanted: Wanted, ready?: Promise<void>): Promise<void> {
+    try {
+      await ready
+      await this.#change({ ...wanted, kind: Kind.COMMIT, add: await this.#client.directory.claim(wanted.add) })
     } catch (cause) {
-      const isOpen = this.#isOpen(toConcordatError(cause))
-      await this.#edit(async ({ record }) => defer(record, wanted, isOpen && isFollowed(record) && !isUnderWay(record, wanted)))
-      if (isOpen) this.#work()
+      if (!this.#isOpen(toConcordatError(cause))) await this.#edit(async ({ record }) => settle(record, wanted))
       throw cause
     }
   }
 
-  /** The invitation stays stored until it is made or refused, so that a removal can withdraw it at any moment. */
-  async #retryInvitation(clientId: Uint8Array): Promise<void> {
-    const wanted = { add: [clientId], remove: [], update: false }
-    const settle = () =>
-      this.#edit(async ({ record }) => {
-        if (isAwaited(record, clientId)) defer(record, wanted, false)
-      })
-    try {
-      const add = await this.#client.directory.claim(wanted.add)
-      await this.#change({ kind: Kind.COMMIT, add }, ({ record }) => {
-        if (!isAwaited(record, clientId)) delete record.change
-      })
-    } catch (cause) {
-      if (!this.#isOpen(toConcordatError(cause)) || isUnderWay(this.#record, wanted)) await settle()
-      throw cause
-    }
-    await settle()
-  }
-
-  /** Finishes what was begun before, then makes this change. `begun` is stored together with it. */
-  #change(change?: MessageInitShape<typeof ChangeSchema>, begun?: (draft: Draft) => void): Promise<void> {
+  /** Finishes what was begun before, then makes this change. */
+  #change(change?: MessageInitShape<typeof ChangeSchema>): Promise<void> {
     const work = async () => {
       await this.#pursue()
       if (!change) return
       await this.#edit(async (draft) => {
         held(draft)
         draft.record.change = create(ChangeSchema, change)
-        begun?.(draft)
+        takeOn(draft.record, draft.record.change)
       })
       await this.#pursue()
     }
@@ -626,7 +634,7 @@ export class Group extends Lacking implements AnyGroup {
             continue
           }
           if (next === "remove first") {
-            await this.#request({ add: [], remove: this.#record.deferred?.remove ?? [], update: false })
+            await this.#carryOut({ add: [], remove: this.#record.deferred?.remove ?? [], update: false })
             continue
           }
           if (next === "commit first") {
@@ -751,10 +759,11 @@ export class Group extends Lacking implements AnyGroup {
     await this.#edit(async (draft) => {
       const outbox = draft.record.outbox.filter(({ data }) => data !== undefined).map((item) => ({ ...item, message: NOTHING }))
       const { record } = draft
+      dropCommit(record)
       if (seq < record.seq && voidSeq <= record.seq) {
         // The cluster was restored from a backup, and may have lost removals.
         const isBack = (id: Uint8Array) => built.next.members.some(({ clientId }) => isEqual(clientId, id))
-        defer(record, { add: [], remove: record.formerMembers.map(({ clientId }) => clientId).filter(isBack), update: false }, true)
+        defer(record, { add: [], remove: record.formerMembers.map(({ clientId }) => clientId).filter(isBack), update: false })
       }
       draft.mls = undefined
       setPastEpochs(draft, pastEpochs)

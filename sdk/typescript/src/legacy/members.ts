@@ -2,7 +2,7 @@
 import { create } from "@bufbuild/protobuf"
 import { MemberKeySchema } from "../../gen/concordat/client/v1/state_pb.js"
 import { hex, nameOf } from "../bytes.js"
-import type { MemberKey, MlsMember } from "../engine.js"
+import type { MemberKey } from "../engine.js"
 import type { Draft } from "./apply.js"
 
 /** Removed members whose keys are remembered, and key changes that are kept. The record is written with every message. */
@@ -25,15 +25,6 @@ export function tellNewKeys({ record, group, events }: Draft, before: readonly M
     if (old.has(both(member)) || keys.get(hex(member.clientId))?.size === 1) continue
     record.keyChanges = [...record.keyChanges, stored(member, seq)].slice(-KEY_CHANGES)
     events.push(["keyChanged", { group, member: nameOf(member.clientId), signatureKey: member.signatureKey, seq: Number(seq) }])
-  }
-}
-
-/** An invitation that was asked for before a removal must not undo it. Whoever has asked to leave can be invited meanwhile. */
-export function withdrawInvitations({ record }: Draft, before: readonly MlsMember[], after: readonly MlsMember[]): void {
-  const staying = ids(after)
-  const removed = ids(before.filter(({ clientId, isLeaving }) => !isLeaving && !staying.has(hex(clientId))))
-  for (const change of [record.change, record.deferred]) {
-    if (change) change.add = change.add.filter(({ clientId }) => !removed.has(hex(clientId)))
   }
 }
 

@@ -1,0 +1,162 @@
+// The client on ts-mls makes each change that it has stored, unless a later removal or request to leave has withdrawn it.
+import assert from "node:assert/strict"
+import { after, before, type TestContext, test } from "node:test"
+import { Code, ConnectError, type Interceptor } from "@connectrpc/connect"
+import { nameOf } from "../src/bytes.js"
+import { type Group, MemoryStore, tsMls } from "../src/node.js"
+import { agree, type Circumstances, open, until } from "./people.js"
+import { type Running, startGateway } from "./programs.js"
+
+let gateway: Running
+before(async () => {
+  gateway = await startGateway()
+})
+after(() => gateway.stop())
+
+const down = () => Promise.reject(new ConnectError("down", Code.Unavailable))
+const losing =
+  (methods: RegExp): Interceptor =>
+  (next) =>
+  (request) =>
+    methods.test(request.method.name) ? down() : next(request)
+const passing: Interceptor = (next) => next
+let scenes = 0
+
+/** Uma and Tom are in a group, and `weather` decides about Uma's calls. */
+async function scene(t: TestContext) {
+  const suffix = scenes++
+  const meet = async (name: string, circumstances: Circumstances = {}) => {
+    const met = await open(gateway.address, `${name}${suffix}`, { engine: tsMls(), keyPackages: 3, ...circumstances })
+    t.after(() => met.client.close())
+    return met
+  }
+  const [store, line] = [new MemoryStore(), { weather: passing }]
+  const start = () => meet("uma", { store, patienceMs: 500, weather: (next) => (request) => line.weather(next)(request) })
+  const [tom, target, other] = await Promise.all([meet("tom"), meet("target"), meet("other")])
+  let uma = await start()
+  const toms = await tom.client.create()
+  await toms.invite(uma.client.id)
+  let { group } = await uma.next("joined")
+  return {
+    line,
+    tom,
+    toms,
+    target,
+    id: target.client.id,
+    other,
+    group: () => group,
+    async restart(meanwhile: () => Promise<unknown>, weather = passing) {
+      await uma.client.close()
+      await meanwhile()
+      line.weather = weather
+      uma = await start()
+      group = uma.client.group(toms.id) as Group
+    },
+    /** Rejoins before the client can read or submit anything else. */
+    async resync() {
+      line.weather = (next) => async (request) => {
+        if (request.method.name !== "GetGroupInfo") return down()
+        line.weather = passing
+        return next(request)
+      }
+      await group.rejoin()
+    },
+    /** Stored changes are made in order, so one that was stored last shows that none is left. */
+    async hasTarget() {
+      await agree(group, toms, (await other.next("joined")).group)
+      return toms.members.includes(target.client.id)
+    },
+  }
+}
+
+for (const lost of [/^Claim/, /^Submit/]) {
+  test(`a removal withdraws an invitation whose call has not returned, while ${lost.source} fails`, async (t) => {
+    const { line, toms, id, other, group, hasTarget } = await scene(t)
+    const held: (() => void)[] = []
+    line.weather = (next) => async (request) => {
+      if (!lost.test(request.method.name)) return next(request)
+      await new Promise<void>((release) => held.push(release))
+      return down()
+    }
+    const call = assert.rejects(group().invite(id, other.client.id), { isTemporary: true })
+    await until(
+      () => held.length > 0,
+      () => "nothing was called",
+    )
+    await toms.invite(id)
+    await toms.remove(id)
+    await until(
+      () => group().epoch === toms.epoch,
+      () => "the removal was not read",
+    )
+    line.weather = losing(lost)
+    for (const release of held) release()
+    await call
+    line.weather = passing
+    assert.equal(await hasTarget(), false)
+  })
+
+  test(`a request to leave withdraws an older invitation, which was stored because ${lost.source} failed`, async (t) => {
+    const { line, toms, target, id, other, group, restart, hasTarget } = await scene(t)
+    line.weather = losing(lost)
+    await assert.rejects(group().invite(id, other.client.id), { isTemporary: true })
+    await restart(async () => {
+      await toms.invite(id)
+      await (await target.next("joined")).group.leave()
+      await toms.remove(id)
+    })
+    assert.equal(await hasTarget(), false)
+  })
+
+  test(`a resync keeps an invitation that was stored because ${lost.source} failed`, async (t) => {
+    const { line, id, other, group, resync, hasTarget } = await scene(t)
+    line.weather = losing(lost)
+    await assert.rejects(group().invite(id, other.client.id), { isTemporary: true })
+    await resync()
+    assert.equal(await hasTarget(), true)
+  })
+}
+
+test("a removal that a resync reveals withdraws an invitation", async (t) => {
+  const { line, toms, id, other, group, restart, resync, hasTarget } = await scene(t)
+  line.weather = losing(/^Claim/)
+  await assert.rejects(group().invite(id, other.client.id), { isTemporary: true })
+  await toms.invite(id)
+  await group().sync()
+  await restart(() => toms.remove(id), losing(/^(Read|Subscribe|ClaimKeyPackage$)/))
+  await resync()
+  assert.equal(await hasTarget(), false)
+})
+
+test("a resync keeps a pending removal, which is made before the next message", async (t) => {
+  const { line, target, id, group, resync } = await scene(t)
+  await group().invite(id)
+  const targets = (await target.next("joined")).group
+  line.weather = losing(/^Submit/)
+  await assert.rejects(group().remove(id), { isTemporary: true })
+  await resync()
+  await group().send("my new address")
+  await target.next("left")
+  assert.deepEqual(await targets.messages(), [])
+})
+
+test("an invitation that follows an own pending removal is made", async (t) => {
+  const { line, id, other, group, hasTarget } = await scene(t)
+  await group().invite(id)
+  line.weather = losing(/^Submit/)
+  await assert.rejects(group().remove(id), { isTemporary: true })
+  await assert.rejects(group().invite(id, other.client.id), { isTemporary: true })
+  line.weather = passing
+  assert.equal(await hasTarget(), true)
+})
+
+test("an invitation that keeps failing holds back no other one, and no message", async (t) => {
+  const { line, tom, id, other, group, hasTarget } = await scene(t)
+  line.weather = losing(/^(Claim|Submit)/)
+  await assert.rejects(group().invite(id, other.client.id), { isTemporary: true })
+  await assert.rejects(group().send("stored"), { isTemporary: true })
+  const isForTarget = (message: object) => "clientId" in message && nameOf(message.clientId as Uint8Array) === id
+  line.weather = (next) => (request) => (request.method.name.startsWith("Claim") && isForTarget(request.message) ? down() : next(request))
+  assert.equal(await hasTarget(), false)
+  await tom.next("message", ({ text }) => text === "stored")
+})
