@@ -56,7 +56,7 @@ export async function connect(options: ConnectOptions): Promise<Client> {
       // Another tab may have the lock from then on.
       abandoned.addEventListener("abort", () => store.close())
       if (abandoned.aborted) await store.close()
-      const owned = await ownership.acquire(store)
+      const owned = await ownership.acquire(store, (progress) => tell({ type: "progress", progress }))
       owned.lost.addEventListener("abort", () => onLost(owned.lost.reason))
       return Host.open(owned, transport, options, tell, abandoned)
     },

@@ -11,4 +11,5 @@ export const FORMATS = {
   tsMls: 6,
 }
 
+export const isOfCore = (format: number): boolean => [FORMATS.blocks, FORMATS.pagesWithoutOwner, FORMATS.pages].includes(format)
 export const isOfTsMls = (format: number): boolean => format === FORMATS.tsMls || format === FORMATS.tsMlsWithoutOwner

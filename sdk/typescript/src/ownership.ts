@@ -12,6 +12,7 @@ import { Lock } from "./lock.js"
 import type { ClientOptions } from "./options.js"
 import { clientIdOf } from "./people.js"
 import { seal, unseal } from "./sealed-store.js"
+import { notify } from "./snapshot.js"
 import type { Store } from "./store.js"
 
 const OWNER = "owner"
@@ -41,8 +42,8 @@ export class Ownership {
     this.#isCreated = true
   }
 
-  /** Takes the store over, and closes it if this fails. */
-  async acquire(store: Store): Promise<OwnedState> {
+  /** Takes the store over, and closes it if this fails. `onProgress` gets the progress of encrypting a plain state. */
+  async acquire(store: Store, onProgress = this.options.onProgress): Promise<OwnedState> {
     const { stateKey, requireEncryptedState } = this.options
     let conditional: ConditionalStore | undefined
     try {
@@ -52,7 +53,8 @@ export class Ownership {
       if (known && !isSameValue(known, owned.stateId)) throw stateDeleted("the state")
       const identity = await (await unseal(owned, stateKey)).get("identity")
       if (!identity && this.#isCreated) throw stateDeleted("the state")
-      const sealed = await seal(owned, stateKey, this.#isCreated ? stateKey !== undefined : requireEncryptedState)
+      const refusesPlain = this.#isCreated ? stateKey !== undefined : requireEncryptedState
+      const sealed = await seal(owned, stateKey, refusesPlain, (progress) => notify(() => onProgress?.(progress)))
       // The caller refuses any other state, which must stay with its owner. A full store can be read, and a later write takes it over.
       if (!identity || this.#canOpen(identity)) await owned.write(new Map()).catch(() => owned.lost.throwIfAborted())
       this.#previous = owned

@@ -3,34 +3,47 @@
 // "seal" has a random salt of 32 bytes, and an empty record by which a wrong key is told from damage. "sealed/" and a name has that name's record:
 // a random nonce of 12 bytes, and the value under AES-256-GCM with the name as associated data. The key comes from the app's by HKDF-SHA-256
 // with the salt, so no record fits into another state. "identity" has only a format, which versions that know nothing of this refuse.
-import { create, toBinary } from "@bufbuild/protobuf"
+//
+// While a large plain state is converted, "sealing" takes the place of "seal", and each record is either plain or sealed. Versions that do not
+// know this refuse the state as damaged.
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf"
 import { IdentitySchema } from "../gen/concordat/client/v1/state_pb.js"
 import { concat, randomBytes, toBytes, utf8 } from "./bytes.js"
+import { largeParts, SMALL_PARTS } from "./core/layout.js"
+import type { TaskProgress } from "./core/types.js"
 import { ConcordatError, STATE_UNWRITABLE } from "./error.js"
+import { isOfCore } from "./formats.js"
 import { Lock } from "./lock.js"
 import type { Store } from "./store.js"
 
 const FORMAT = 3
 const SEAL = "seal"
+const SEALING = "sealing"
 const PREFIX = "sealed/"
 const KEY_BYTES = 32
 const SALT_BYTES = 32
 const NONCE_BYTES = 12
+const BATCH_RECORDS = 1024
+
+type Records = [name: string, value: Uint8Array][]
 
 /** The state in `store` as it is, for reading: encrypted or not. Fails unless the key fits. */
 export async function unseal(store: Store, appKey: Uint8Array | undefined): Promise<Store> {
   if (appKey !== undefined && !(ArrayBuffer.isView(appKey) && appKey.length === KEY_BYTES && appKey.byteLength === KEY_BYTES)) {
     throw new ConcordatError("MALFORMED", `\`stateKey\` is a Uint8Array of ${KEY_BYTES} bytes`)
   }
-  const seal = await store.get(SEAL)
+  // In this order, because another tab may finish a conversion in between.
+  const sealing = await store.get(SEALING)
+  const seal = sealing ?? (await store.get(SEAL))
   if (!seal) {
     // It would be taken for a plain state, or for none.
-    if (await store.get(`${PREFIX}identity`)) throw damaged(SEAL)
-    return store
+    if (!(await store.get(`${PREFIX}identity`))) return store
+    if ((await store.get(SEALING)) ?? (await store.get(SEAL))) return unseal(store, appKey)
+    throw damaged(SEAL)
   }
   if (!appKey) throw new ConcordatError("STATE_KEY_MISSING", "this state is encrypted: pass its `stateKey`")
   const key = await derive(appKey, seal.subarray(0, SALT_BYTES))
-  await decrypt(key, SEAL, seal.subarray(SALT_BYTES)).catch(() => {
+  await decrypt(key, sealing ? SEALING : SEAL, seal.subarray(SALT_BYTES)).catch(() => {
     throw new ConcordatError("STATE_KEY_WRONG", "this state is encrypted with another `stateKey`; nothing was changed")
   })
   return new SealedStore(store, key)
@@ -40,26 +53,67 @@ export function checkKeyIsGiven(appKey: Uint8Array | undefined, refusesPlain = f
   if (refusesPlain && !appKey) throw new ConcordatError("MALFORMED", "`requireEncryptedState` needs a `stateKey`")
 }
 
-/** The state in `store` for whoever holds the store. With a key, a plain state is converted in one write: after a crash it is all plain or all encrypted. */
-export async function seal(store: Store, appKey: Uint8Array | undefined, refusesPlain = false): Promise<Store> {
+/** The state in `store` for whoever holds the store. With a key, a plain state is converted, in steps that continue after a crash. */
+export async function seal(
+  store: Store,
+  appKey: Uint8Array | undefined,
+  refusesPlain = false,
+  onProgress?: (progress: TaskProgress) => void,
+): Promise<Store> {
   checkKeyIsGiven(appKey, refusesPlain)
-  const found = await unseal(store, appKey)
-  if (found !== store || !appKey) return found
-  const plain = await store.list("")
-  if (refusesPlain && plain.length > 0) {
+  const [found, sealing] = [await unseal(store, appKey), await store.get(SEALING)]
+  if (!appKey || (found !== store && !sealing)) return found
+  const identity = await found.get("identity")
+  const batches = await plainBatches(store, identity, sealing !== undefined)
+  if (refusesPlain && (identity || sealing || batches.length > 0)) {
     throw new ConcordatError("STATE_UNKNOWN", "this state is not encrypted: if you trust it, open it once without `requireEncryptedState`")
   }
-  const salt = randomBytes(SALT_BYTES)
+  const salt = sealing?.subarray(0, SALT_BYTES) ?? randomBytes(SALT_BYTES)
   const key = await derive(appKey, salt)
-  const changes = await encryptAll(key, plain)
-  // Deleting also makes a store drop the old values that it may still have.
-  for (const [name] of plain) changes.set(name, undefined)
-  changes.set("identity", toBinary(IdentitySchema, create(IdentitySchema, { format: FORMAT })))
-  changes.set(SEAL, concat([salt, await encrypt(key, SEAL, new Uint8Array())]))
-  await store.write(changes).catch((cause) => {
-    throw new ConcordatError(STATE_UNWRITABLE, "the state cannot be written encrypted: check the disk and its free space", {}, true, 0, { cause })
-  })
+  const move = async (records: Records, mark?: typeof SEAL | typeof SEALING) => {
+    if (mark && identity) records.push(["identity", identity])
+    const changes = await encryptAll(key, records)
+    // Deleting also makes a store drop the old values that it may still have.
+    for (const [name] of records) changes.set(name, undefined)
+    if (mark) {
+      changes.set("identity", toBinary(IdentitySchema, create(IdentitySchema, { format: FORMAT })))
+      changes.set(SEALING, undefined).set(mark, concat([salt, await encrypt(key, mark, new Uint8Array())]))
+    }
+    await store.write(changes).catch((cause) => {
+      throw new ConcordatError(STATE_UNWRITABLE, "the state cannot be written encrypted: check the disk and its free space", {}, true, 0, { cause })
+    })
+  }
+  const [total, last] = [batches.length, batches.pop()]
+  if (total > 1 && !sealing) await move([], SEALING)
+  for (const [done, read] of batches.entries()) {
+    const records = await read()
+    if (records.length === 0) continue
+    await move(records)
+    onProgress?.({ task: "migration", done: done + 1, total })
+  }
+  await move((await last?.()) ?? [], SEAL)
+  if (total > 1 || sealing) onProgress?.({ task: "migration", done: total, total })
   return new SealedStore(store, key)
+}
+
+/** The plain records other than "identity". A `Store` lists no names without their values, so only a known layout is read in parts. */
+async function plainBatches(store: Store, identity: Uint8Array | undefined, hasBegun: boolean): Promise<(() => Promise<Records>)[]> {
+  if (identity && isOfCore(formatOf(identity))) {
+    const parts = await largeParts(store)
+    const rest = async () => (await Promise.all(SMALL_PARTS.map((prefix) => store.list(prefix)))).flat()
+    if (hasBegun || parts.length > 2) return [...parts.map((prefix) => () => store.list(prefix)), rest]
+  }
+  const all = (await store.list("")).filter(([name]) => name !== "identity" && name !== SEALING && !name.startsWith(PREFIX))
+  return Array.from({ length: Math.ceil(all.length / BATCH_RECORDS) }, (_, at) => async () => all.slice(at * BATCH_RECORDS, (at + 1) * BATCH_RECORDS))
+}
+
+/** Whoever opens the state reports an identity that cannot be decoded. */
+function formatOf(identity: Uint8Array): number {
+  try {
+    return fromBinary(IdentitySchema, identity).format
+  } catch {
+    return 0
+  }
 }
 
 class SealedStore implements Store {

@@ -62,3 +62,14 @@ for (const format of [4, 5]) {
     assert.equal(await formatOf(state), 5)
   })
 }
+
+test("a state whose encryption was interrupted opens whole with its key", async () => {
+  const state = join(await newFolder(), "ann.state")
+  await copyFile(join(import.meta.dirname, "samples/format-3-unfinished.state"), state)
+  const options = { id: "ann", state, gateway: "http://127.0.0.1:1", patienceMs: 100, keptMessages: 2000 }
+  await assert.rejects(connect(options), { reason: "STATE_KEY_MISSING" })
+  const ann = await connect({ ...options, stateKey: new Uint8Array(32).fill(7) })
+  const texts = (await ann.groups[0]?.messages())?.map(({ text }) => text)
+  await ann.close()
+  assert.deepEqual(texts, ["kept by format 1", "so is this", ...Array.from({ length: 1100 }, (_, number) => `${number}`)])
+})

@@ -68,6 +68,22 @@ async function openWithCrashes(store: Store) {
   return { client, crashedIn }
 }
 
+/** Checks a client that has continued to encrypt what a crash at the first report would have left. */
+async function openEncrypted(plain: Change[], check: (client: Client) => Promise<void>): Promise<void> {
+  const [store, options] = [await storeWith(plain), { stateKey: KEY, keptMessages: 100_000 }]
+  let crash: Promise<Change[]> | undefined
+  const onProgress = () => {
+    crash ??= store.list("")
+  }
+  await (await open(store, { ...options, onProgress })).close()
+  const crashed = await storeWith((await crash) ?? [])
+  assert.ok(await crashed.get("sealing"))
+  const client = await open(crashed, options)
+  await check(client)
+  await client.close()
+  assert.ok(!(await crashed.list("")).some(([, value]) => Buffer.from(value).includes("xylophone")))
+}
+
 /** How many of the added messages the timelines have. */
 async function countIn(client: Client): Promise<number> {
   let count = 0
@@ -107,6 +123,10 @@ export function testHistoryOf(count: number): void {
       assert.equal(await countIn(again), count)
       await again.close()
     })
+
+    test(`a plain state of format ${format} with ${count} messages is encrypted whole, also after a crash in between`, async () => {
+      await openEncrypted(await oldState(format, 16, count), async (client) => assert.equal(await countIn(client), count))
+    })
   }
 
   test(`a file of format 2 with a state of format 4 and ${count} messages opens whole`, async () => {
@@ -117,7 +137,7 @@ export function testHistoryOf(count: number): void {
     await client.close()
   })
 
-  test(`a state of format 1 with ${count} messages opens whole`, async () => {
+  test(`a state of format 1 with ${count} messages opens whole, also if it is encrypted with a crash in between`, async () => {
     const path = join(await newFolder(), "ann.state")
     await copyFile(join(import.meta.dirname, "samples/format-1.state"), path)
     const store = await FileStore.open(path)
@@ -128,7 +148,9 @@ export function testHistoryOf(count: number): void {
       toBinary(MessageSchema, create(MessageSchema, { seq: BigInt(seq), sender: utf8("bob"), data: utf8("xylophone") })),
     ]
     const messages = Array.from({ length: count }, (_, index) => message(100 + index))
-    await (await storeWith(messages, store)).close()
+    const records = await (await storeWith(messages, store)).list("")
+    await store.close()
+    await openEncrypted(records, async (client) => assert.equal((await client.groups[0]?.messages())?.length, count + 2))
     const client = await open(path, { keptMessages: 100_000 })
     assert.equal((await client.groups[0]?.messages())?.length, count + 2)
     await client.close()

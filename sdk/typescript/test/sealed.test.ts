@@ -4,7 +4,12 @@ import { randomBytes } from "node:crypto"
 import { readFile } from "node:fs/promises"
 import { join } from "node:path"
 import { after, before, test } from "node:test"
-import { FileStore, MemoryStore, type Store } from "../src/node.js"
+import { create, toBinary } from "@bufbuild/protobuf"
+import { IdentitySchema } from "../gen/concordat/client/v1/state_pb.js"
+import { isSameValue } from "../src/bytes.js"
+import { BLOCK_BYTES, blockKey, encodeHead, logKey, OPENING, PAGE_BYTES, pageKey } from "../src/core/layout.js"
+import { FORMATS } from "../src/formats.js"
+import { FileStore, MemoryStore, type Store, type TaskProgress } from "../src/node.js"
 import { seal } from "../src/sealed-store.js"
 import { LEGACY, open } from "./people.js"
 import { newFolder, type Running, startGateway } from "./programs.js"
@@ -63,7 +68,7 @@ test("`requireEncryptedState` refuses a plain state and accepts a new one", asyn
   assert.equal(await read(await seal(empty, stateKey, true), "a"), "two")
 })
 
-test("a conversion is one write, and one that fails leaves the plain state", async () => {
+test("the conversion of a small state is one write, and one that fails leaves the plain state", async () => {
   const store = new (class extends MemoryStore {
     allowed = 2
     override async write(changes: Parameters<Store["write"]>[0]) {
@@ -81,6 +86,67 @@ test("a conversion is one write, and one that fails leaves the plain state", asy
   const sealed = await seal(store, stateKey)
   assert.deepEqual([await read(sealed, "identity"), await read(sealed, "a"), await store.get("a")], ["me", WORDS, undefined])
 })
+
+for (const [what, pages, blocks] of [
+  ["pages", 1500, 0],
+  ["blocks", 0, 13_000],
+  ["pages and blocks", 512, 9000],
+] as const) {
+  test(`a large state with ${what} is converted in bounded steps, each of which can be the last before a crash`, async () => {
+    const store = new (class extends MemoryStore {
+      allowed = 1
+      mostBytes = 0
+      override async list(prefix: string) {
+        const records = await super.list(prefix)
+        const bytes = records.reduce((sum, [, value]) => sum + value.length, 0)
+        this.mostBytes = Math.max(this.mostBytes, bytes)
+        return records
+      }
+      override async write(changes: Parameters<Store["write"]>[0]) {
+        if (this.allowed-- <= 0) throw new Error("the process has died")
+        return super.write(changes)
+      }
+    })()
+    const identity = toBinary(IdentitySchema, create(IdentitySchema, { format: blocks > 0 ? FORMATS.blocks : FORMATS.pages }))
+    const plain = new Map<string, Uint8Array | undefined>([
+      ["identity", identity],
+      [logKey(0), randomBytes(9)],
+      [OPENING, randomBytes(8)],
+      ...(pages > 0 ? [encodeHead({ size: pages * PAGE_BYTES, pages, records: 1 })] : []),
+    ])
+    for (let page = 0; page < pages; page++) plain.set(pageKey(page), randomBytes(PAGE_BYTES))
+    for (let block = 0; block < blocks; block++) plain.set(blockKey(8 * pages + block), randomBytes(BLOCK_BYTES))
+    await store.write(plain)
+
+    const reports: TaskProgress[] = []
+    let [sealed, attempts] = [undefined as Store | undefined, 0]
+    while (!sealed) {
+      assert.ok(++attempts < 20, "it begins again")
+      await assert.rejects(seal(store, stateKey, true), { reason: "STATE_UNKNOWN" })
+      if (attempts > 1) {
+        await assert.rejects(seal(store, undefined), { reason: "STATE_KEY_MISSING" })
+        await assert.rejects(seal(store, randomBytes(32)), { reason: "STATE_KEY_WRONG" })
+      }
+      store.allowed = 1
+      sealed = await seal(store, stateKey, false, (progress) => reports.push(progress)).catch((error) => {
+        assert.equal(error.reason, "STATE_UNWRITABLE")
+        return undefined
+      })
+    }
+    assert.ok(attempts > 4 && store.mostBytes <= 1 << 20, `${attempts} steps, of up to ${store.mostBytes} bytes`)
+    assert.deepEqual(
+      reports.map(({ done, total }) => done === total),
+      [...Array(attempts - 2).fill(false), true],
+    )
+    const names = (await store.list("")).map(([name]) => name)
+    assert.deepEqual(
+      names.filter((name) => !name.startsWith("sealed/")),
+      ["identity", "seal"],
+    )
+    const found = await (await seal(store, stateKey, true)).list("")
+    assert.ok(found.length === plain.size && found.every(([name, value]) => isSameValue(value, plain.get(name))))
+  })
+}
 
 test("a record fits only under its name, and only into its state", async () => {
   const [store, other] = [new MemoryStore(), new MemoryStore()]

@@ -15,6 +15,7 @@ use crate::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Security, Store,
     dimls::remote::Remote,
     limits::STATE_FILE_WAIT,
+    model::TaskProgress,
     runtime::{block, timeout},
     store::Opening,
     text::name,
@@ -86,7 +87,7 @@ impl Connect {
     fn open_migrated(&self) -> Result<Store, Error> {
         let key = self.state_key.as_ref().map(|key| secret("a state key", key)).transpose()?;
         let report = |progress| self.on_progress.iter().for_each(|listener| listener(progress));
-        Ok(open(&self.state, key, self.require_encrypted_state)?.finish(report)?)
+        open(&self.state, key, self.require_encrypted_state, report)
     }
 
     /// Opens the state, and checks that it is this device's. Returns whether it is new.
@@ -111,8 +112,13 @@ impl Connect {
     }
 }
 
-fn open(path: &Path, key: Option<&[u8; 32]>, must_be_encrypted: bool) -> Result<Opening, Error> {
-    Ok(match key {
+fn open(
+    path: &Path,
+    key: Option<&[u8; 32]>,
+    must_be_encrypted: bool,
+    report: impl Fn(TaskProgress),
+) -> Result<Store, Error> {
+    let opening = match key {
         None if must_be_encrypted => {
             return Err(Error::new(
                 ErrorReason::Malformed,
@@ -121,7 +127,7 @@ fn open(path: &Path, key: Option<&[u8; 32]>, must_be_encrypted: bool) -> Result<
         }
         None => Opening::plain(path, STATE_FILE_WAIT)?,
         #[cfg(unix)]
-        Some(key) => Opening::encrypted(path, key, STATE_FILE_WAIT, !must_be_encrypted)?,
+        Some(key) => Opening::encrypted(path, key, STATE_FILE_WAIT, !must_be_encrypted, &report)?,
         #[cfg(not(unix))]
         Some(_) => {
             return Err(Error::new(
@@ -129,7 +135,8 @@ fn open(path: &Path, key: Option<&[u8; 32]>, must_be_encrypted: bool) -> Result<
                 "an encrypted state needs a Unix system; pass no state key",
             ));
         }
-    })
+    };
+    Ok(opening.finish(report)?)
 }
 
 impl App {

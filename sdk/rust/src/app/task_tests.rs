@@ -286,6 +286,27 @@ async fn costs_of_steps(version: u8, count: usize) -> Vec<u64> {
     let other = import(&app, archived(IDS[2], "other", count / 2));
     measure(HistoryTask::Forget, pin!(async { other.forget().await.unwrap() })).await;
 
+    let hidden = import(&app, archived(&[4], "hidden", count / 2));
+    let hide = "UPDATE messages SET is_void = 1 WHERE group_id = x'04'";
+    app.client().write_timeline(|db| Ok::<_, StoreError>(db.execute(hide, [])?)).unwrap();
+    tasks.begin_trimming(std::slice::from_ref(&hidden.id), 9).unwrap();
+    measure(HistoryTask::Trim, pin!(async { tasks.finish(HistoryTask::Trim).await.unwrap() })).await;
+    assert_eq!(number(&app, "SELECT count(*) FROM messages WHERE group_id = x'04'"), 9);
+    hidden.forget().await.unwrap();
+
+    // The new group replaces the imported one. Without a gateway, its creation then stays pending.
+    import(&app, archived(&[5], "replaced", count / 2));
+    let id = crate::GroupId::new(vec![5]).unwrap();
+    let creating = async {
+        let new = crate::NewGroup { id: Some(id.clone()), ..Default::default() };
+        let mut call = pin!(app.client().create_group(new));
+        while app.client().record(&id).is_err() {
+            assert!(futures::poll!(&mut call).is_pending());
+            tokio::task::yield_now().await;
+        }
+    };
+    measure(HistoryTask::Forget, pin!(creating)).await;
+
     expire_all(&app);
     // The first step asks for the time, and counts the expired messages in their index.
     app.client().timelines().begin_expiry().await.unwrap();
@@ -304,6 +325,31 @@ async fn all_work_reports_its_progress_and_no_step_grows_with_the_history() {
         small.iter().zip(&large).all(|(small, large)| *small > 0 && *large <= 2 * small),
         "{small:?}, {large:?}"
     );
+}
+
+#[tokio::test]
+async fn messages_are_forgotten_and_trimmed_on_request_in_steps_between_which_the_client_can_be_used() {
+    let app = offline(Store::in_memory().unwrap(), "ann");
+    let group = import(&app, archived(IDS[0], "xylophone", 1000));
+    let (id, left) = (crate::GroupId::new(IDS[0].to_vec()).unwrap(), Arc::new(Mutex::new(vec![1000])));
+    let reports = listen(&app);
+    assert_eq!(app.client().keep_messages(&id, 600).unwrap(), 400);
+    assert_reported(&reports, HistoryTask::Trim);
+    assert_eq!(texts(&group), numbered("xylophone", 400..1000));
+
+    let (client, counts) = (app.clone(), Arc::clone(&left));
+    app.client().set_progress_listener(Some(Arc::new(move |_| {
+        if lock(&counts).len() == 1 {
+            let arrive =
+                "UPDATE messages SET seq = 1, search_id = 0 WHERE body = CAST('xylophone 999' AS BLOB)";
+            client.client().write_timeline(|db| Ok::<_, StoreError>(db.execute(arrive, [])?)).unwrap();
+        }
+        lock(&counts).push(number(&client, "SELECT count(*) FROM messages"));
+    })));
+    app.client().forget_messages(&id, u64::MAX).unwrap();
+    app.client().set_progress_listener(None);
+    assert!(lock(&left)[1..].windows(2).all(|pair| pair[0] - pair[1] <= 128) && lock(&left).len() > 4);
+    assert_eq!(texts(&group), ["xylophone 999"], "it has arrived during the call");
 }
 
 #[tokio::test]

@@ -107,7 +107,9 @@ fn open(state: &Path, key: Option<&[u8; 32]>, args: &Args) -> Result<Store, Erro
         _ => None,
     };
     let opening = match key {
-        Some(key) => Opening::encrypted(state, key, Duration::ZERO, !args.require_encrypted_state)?,
+        Some(key) => {
+            Opening::encrypted(state, key, Duration::ZERO, !args.require_encrypted_state, screen::task_bar())?
+        }
         None => Opening::plain(state, Duration::ZERO)?,
     };
     let mut store = opening.finish(screen::task_bar())?;

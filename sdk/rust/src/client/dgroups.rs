@@ -286,6 +286,7 @@ impl Dgroups {
             }
         }
         for setup in &self.0.client.without_blocked(new).await? {
+            self.0.client.tasks().erase_if_forgotten(&AnyGroupId::Dimls(setup.id())).await?;
             // Anybody can name this client in a group that it cannot use.
             joined.extend(self.unless_broken(setup.id(), self.begin(setup))?);
         }

@@ -262,25 +262,6 @@ impl Client {
         Ok(self.with_store(|store| store.accepted_ms(group, seq))?)
     }
 
-    /// Deletes decrypted messages of a group up to and including the one with the number `up_to_seq`.
-    pub fn forget_messages(&self, group: &GroupId, up_to_seq: u64) -> Result<(), Error> {
-        Ok(self.with_store(|store| {
-            store.forget_messages(group, up_to_seq).map(|()| self.announce(group, Scope::Timeline))
-        })?)
-    }
-
-    /// Deletes all but the newest `kept` messages of a group, and returns how many it deleted. Own messages
-    /// that may have to be resent stay.
-    pub fn keep_messages(&self, group: &GroupId, kept: u64) -> Result<usize, Error> {
-        let mut total = 0;
-        loop {
-            match self.with_store(|store| store.trim_messages(&group.into(), kept))? {
-                0 => return Ok(total),
-                deleted => total += deleted,
-            }
-        }
-    }
-
     /// Returns the successor of a group that a ReInit has ended (RFC 9420 section 11.2).
     pub fn successor(&self, group: &GroupId) -> Result<Option<GroupId>, Error> {
         Ok(GroupId::new(self.driver(group).record()?.successor).ok())

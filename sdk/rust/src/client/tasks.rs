@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use group_log::GroupId;
 use tokio::sync::Notify;
 
 use super::{Client, Context, Scope, lock};
@@ -22,8 +23,10 @@ use crate::{
     },
     runtime::{sleep, yield_now},
     store::{
+        Store, bounds,
         imports::{self, Applied, Batch},
-        tasks,
+        rows, tasks,
+        timeline::clamp,
     },
 };
 
@@ -61,6 +64,51 @@ impl Client {
     /// Sets or removes the listener for the progress of forgetting, importing, trimming and expiry. Short work is not reported.
     pub fn set_progress_listener(&self, listener: Option<ProgressListener>) {
         *lock(&self.inner.tasks.listener) = listener;
+    }
+
+    /// Deletes decrypted messages of a group up to and including the one with the number `up_to_seq`, oldest first. Other threads can use the
+    /// client meanwhile. If the call is interrupted, another one deletes the rest.
+    pub fn forget_messages(&self, group: &GroupId, up_to_seq: u64) -> Result<(), Error> {
+        let group = AnyGroupId::from(group);
+        let (newest, total) = self.with_store(|store| {
+            Ok::<_, StoreError>((
+                rows::highest_number(store.db(), &group)?,
+                bounds::count(store.db(), &group)?,
+            ))
+        })?;
+        // The caller has not seen what arrives between the steps.
+        let up_to = clamp(up_to_seq).min(newest);
+        self.delete_in_steps(&group, total, |store| store.forget_oldest(&group, up_to)).map(drop)
+    }
+
+    /// Deletes all but the newest `kept` messages of a group, and returns how many it deleted. Own messages
+    /// that may have to be resent stay.
+    pub fn keep_messages(&self, group: &GroupId, kept: u64) -> Result<usize, Error> {
+        let group = AnyGroupId::from(group);
+        let total = self.with_store(|store| bounds::surplus(store.db(), &group, kept))?;
+        self.delete_in_steps(&group, total, |store| store.trim_messages(&group, kept))
+    }
+
+    /// `step` returns how many messages it has deleted, and whether there may be more.
+    fn delete_in_steps(
+        &self,
+        group: &AnyGroupId,
+        total: u64,
+        step: impl Fn(&mut Store) -> Result<(usize, bool), StoreError>,
+    ) -> Result<usize, Error> {
+        let (mut done, mut steps) = (0, 0);
+        loop {
+            let (deleted, has_more) = self.with_store(&step)?;
+            (done, steps) = (done + deleted, steps + 1);
+            if deleted > 0 {
+                self.announce(group.clone(), Scope::Timeline);
+            }
+            let progress = tasks::report(Trim, clamp(done as u64), clamp(total), has_more);
+            self.tasks().report((steps + usize::from(has_more) > 2).then_some(progress));
+            if !has_more {
+                return Ok(done);
+            }
+        }
     }
 }
 
@@ -140,6 +188,16 @@ impl<'a> Tasks<'a> {
     pub(crate) fn finish_blocking(&self, kind: HistoryTask) -> Result<(), Error> {
         self.wake();
         while self.step(&[kind])? {}
+        Ok(())
+    }
+
+    /// Erases what is left of a forgotten group. The transaction that stores the group again would have to do that in one piece.
+    pub(crate) async fn erase_if_forgotten(&self, group: &AnyGroupId) -> Result<(), Error> {
+        while self.with_store(|store| tasks::is_forgotten(store.db(), group))? {
+            let _turn = self.state.turn.lock().await;
+            self.step(&[Forget])?;
+            yield_now().await;
+        }
         Ok(())
     }
 

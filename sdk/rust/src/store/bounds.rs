@@ -70,12 +70,12 @@ pub(crate) fn bytes(db: &Connection, group: &AnyGroupId) -> Result<u64, StoreErr
 }
 
 /// The number of a group's messages.
-pub(super) fn count(db: &Connection, group: &AnyGroupId) -> Result<u64, StoreError> {
+pub(crate) fn count(db: &Connection, group: &AnyGroupId) -> Result<u64, StoreError> {
     Ok(usage(db, group)?.iter().map(|class| class.count).sum())
 }
 
 /// How many messages a group has beyond the newest `kept` of each class.
-pub(super) fn surplus(db: &Connection, group: &AnyGroupId, kept: u64) -> Result<u64, StoreError> {
+pub(crate) fn surplus(db: &Connection, group: &AnyGroupId, kept: u64) -> Result<u64, StoreError> {
     Ok(usage(db, group)?[..3].iter().map(|class| class.count.saturating_sub(kept)).sum())
 }
 
@@ -179,7 +179,7 @@ fn free(
     }
     let goal = bytes(db, group)?.saturating_sub(wanted);
     for class in classes {
-        for message in least_needed(db, group, *class, wanted / ROW_BYTES + 1, after_seq)? {
+        for message in least_needed(db, group, *class, wanted / ROW_BYTES + 1, u64::MAX, after_seq)? {
             if bytes(db, group)? <= goal {
                 return Ok(());
             }
@@ -205,12 +205,12 @@ pub(super) fn trim(
     let (all, mut deleted) = (usage(db, group)?, 0);
     for class in LEAST_VALUABLE_FIRST {
         let surplus = all[class as usize].count.saturating_sub(kept);
-        // Hidden rows are ranked all together, and have no words in the search index.
-        let is_whole = class == Class::Hidden;
-        let count = if is_whole { surplus } else { surplus.min(budget.max_rows().unsigned_abs()) };
-        if count > 0 {
-            let mut oldest = least_needed(db, group, class, count, i64::MIN)?;
-            oldest.retain(|message| is_whole || budget.take(message.size));
+        // A step ranks `kept` hidden rows beside those that it deletes. It deletes enough to be worth that: they are not in the search index.
+        let (is_ranked, most) = (class == Class::Hidden, budget.max_rows().unsigned_abs());
+        let count = surplus.min(if is_ranked { most.max(kept / 8) } else { most });
+        if count > 0 && !budget.is_spent() {
+            let mut oldest = least_needed(db, group, class, count, kept + count, i64::MIN)?;
+            oldest.retain(|message| budget.take(message.size) || is_ranked);
             deleted += delete(db, group, class, &oldest)?;
         }
     }
@@ -218,12 +218,13 @@ pub(super) fn trim(
 }
 
 /// The oldest `count` messages of a class. Replies and deletions depend on hidden rows, and anybody can send any number of those, so they
-/// are taken from whoever has the most, and first those that could never have an effect.
+/// are taken from whoever has the most of the oldest `among`, and first those that could never have an effect.
 fn least_needed(
     db: &Connection,
     group: &AnyGroupId,
     class: Class,
     count: u64,
+    among: u64,
     after_seq: i64,
 ) -> Result<Vec<Message>, StoreError> {
     let which = "INDEXED BY messages_by_class WHERE group_id = ?1 AND class = ?2 AND seq > ?3 ORDER BY position, seq LIMIT ?4";
@@ -232,7 +233,7 @@ fn least_needed(
         return oldest(count);
     }
     let (mut totals, mut ranked) = (HashMap::<Vec<u8>, u64>::new(), Vec::new());
-    let mut all = oldest(u64::MAX)?;
+    let mut all = oldest(among)?;
     all.sort_by_key(|message| {
         message.header.kind != Kind::Ignored && message.erased != Some(Erased::Useless)
     });

@@ -16,6 +16,9 @@ impl Budget {
     pub(super) const IMPORT: Budget = Budget(128 << 10);
     /// About 1200 short messages. No call waits for a step, because the client is not open yet.
     pub(super) const MIGRATE: Budget = Budget(512 << 10);
+    /// About 10 000 short messages. Each step rewrites most pages of the indexes by id.
+    #[cfg(unix)]
+    pub(super) const CONVERT: Budget = Budget(4 << 20);
     /// For work that has a bound of its own.
     pub(super) const UNLIMITED: Budget = Budget(usize::MAX);
 

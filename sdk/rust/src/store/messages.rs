@@ -186,23 +186,52 @@ impl Store {
             .optional()?)
     }
 
-    /// Deletes one step of a group's messages beyond the newest `kept`, but no own ones that may have to be sent again. Returns how many.
-    pub(crate) fn trim_messages(&mut self, group: &AnyGroupId, kept: u64) -> Result<usize, StoreError> {
+    /// Deletes one step of a group's messages beyond the newest `kept`, but no own ones that may have to be sent again. Returns how many, and
+    /// whether there may be more.
+    pub(crate) fn trim_messages(
+        &mut self,
+        group: &AnyGroupId,
+        kept: u64,
+    ) -> Result<(usize, bool), StoreError> {
         let mut budget = Budget::ERASE;
-        self.transaction(|tx| bounds::trim(tx, group, kept, &mut budget))
+        let deleted = self.transaction(|tx| bounds::trim(tx, group, kept, &mut budget))?;
+        Ok((deleted, deleted > 0 && budget.is_spent()))
     }
 
-    /// Deletes the messages of a group up to and including entry `up_to_seq`.
+    /// Deletes the messages of a group up to and including entry `up_to_seq`, oldest first. If it is interrupted, another call deletes the rest.
     pub fn forget_messages(&mut self, group: &GroupId, up_to_seq: u64) -> Result<(), StoreError> {
-        let up_to = i64::try_from(up_to_seq).unwrap_or(i64::MAX);
+        while self.forget_oldest(&group.into(), timeline::clamp(up_to_seq))?.1 {}
+        Ok(())
+    }
+
+    /// One step of [`forget_messages`](Self::forget_messages). Returns how many it has deleted, and whether there may be more.
+    pub(crate) fn forget_oldest(
+        &mut self,
+        group: &AnyGroupId,
+        up_to: i64,
+    ) -> Result<(usize, bool), StoreError> {
+        let mut budget = Budget::ERASE;
         self.transaction(|tx| {
-            tx.execute(
-                "DELETE FROM messages WHERE group_id = ?1 AND seq <= ?2",
-                params![group.as_bytes(), up_to],
-            )?;
-            timeline::count_erasure(tx)
+            let deleted = delete_oldest(tx, group, up_to, &mut budget)?;
+            timeline::count_erasure(tx).map(|()| (deleted, budget.is_spent()))
         })
     }
+}
+
+/// Deletes the messages with numbers up to `up_to`, as far as the budget goes. Returns how many.
+pub(super) fn delete_oldest(
+    db: &Connection,
+    group: &AnyGroupId,
+    up_to: i64,
+    budget: &mut Budget,
+) -> Result<usize, StoreError> {
+    let oldest = "SELECT seq, length(body) FROM messages WHERE group_id = ?1 AND seq <= ?2 ORDER BY seq";
+    let numbers: Vec<i64> = budget.take_rows(db, oldest, params![group.key(), up_to])?;
+    if let Some(last) = numbers.last() {
+        let mut delete = db.prepare_cached("DELETE FROM messages WHERE group_id = ?1 AND seq <= ?2")?;
+        delete.execute(params![group.key(), last])?;
+    }
+    Ok(numbers.len())
 }
 
 /// Gives the messages that the entry `seq` carries or decides about the time at which it was accepted.

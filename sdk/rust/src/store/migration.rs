@@ -18,15 +18,13 @@ use crate::model::{HistoryTask, StoreError, TaskProgress};
 const MESSAGES: (&str, i32) = ("messages", 12);
 const KEY_VALUES: (&str, i32) = ("key_values", 13);
 
-/// What dropping an index costs for each of its rows.
-const INDEX_ENTRY_BYTES: usize = 32;
 /// What a group costs apart from its messages.
 const GROUP_BYTES: usize = 4096;
 
 /// A stage is complete when it returns with some of its budget left. Their order is stored, so new ones are added at the end.
 type Stage = fn(&Connection, &mut Migration, &mut Budget) -> Result<(), StoreError>;
 const STAGES: [Stage; 7] = [
-    drop_indexes,
+    rename_indexes,
     run_scripts,
     move_key_values,
     move_messages,
@@ -165,17 +163,18 @@ fn step(db: &Connection) -> Result<TaskProgress, StoreError> {
     Ok(tasks::report(HistoryTask::Migration, at.done, at.total, false))
 }
 
-/// The scripts need their names. SQLite frees an index in one piece, so a large one has a step to itself.
-fn drop_indexes(db: &Connection, at: &mut Migration, budget: &mut Budget) -> Result<(), StoreError> {
-    let next =
-        "SELECT name FROM sqlite_master WHERE type = 'index' AND tbl_name = 'old_messages' AND sql NOT NULL";
-    while !budget.is_spent()
-        && let Some(index) = db.query_row(next, [], |row| row.get::<_, String>(0)).optional()?
-    {
-        db.execute_batch(&format!("DROP INDEX \"{index}\""))?;
-        budget.take((at.total as usize).saturating_mul(INDEX_ENTRY_BYTES));
-    }
-    Ok(())
+/// The scripts need their names. Dropping an index would free it in one piece, so it shrinks with its table instead. No statement renames
+/// one: this is the procedure at <https://sqlite.org/lang_altertable.html#otheralter>.
+fn rename_indexes(db: &Connection, _: &mut Migration, _: &mut Budget) -> Result<(), StoreError> {
+    let version: i32 = db.pragma_query_value(None, "schema_version", |row| row.get(0))?;
+    Ok(db.execute_batch(&format!(
+        "PRAGMA writable_schema = ON;
+         UPDATE sqlite_master SET name = 'old_' || name, sql = replace(sql, ' INDEX ' || name, ' INDEX old_' || name)
+         WHERE type = 'index' AND tbl_name = 'old_messages' AND sql NOT NULL;
+         PRAGMA schema_version = {};
+         PRAGMA writable_schema = RESET",
+        version.wrapping_add(1)
+    ))?)
 }
 
 fn run_scripts(db: &Connection, at: &mut Migration, _: &mut Budget) -> Result<(), StoreError> {

@@ -160,6 +160,8 @@ impl Store {
         let owner = owner::Owner::of(path, _lock)?;
         let store = Store::of_plain(db, path)?;
         #[cfg(unix)]
+        encrypted::discard_copy(path);
+        #[cfg(unix)]
         let store = store.owned_by(owner)?;
         #[cfg(not(target_family = "wasm"))]
         let store = store.opened_from(path, None);

@@ -224,7 +224,7 @@ pub(crate) fn all(db: &Connection, group: &AnyGroupId) -> Result<Vec<Message>, S
 }
 
 /// The highest local number, or 0 if none is higher.
-pub(super) fn highest_number(db: &Connection, group: &AnyGroupId) -> Result<i64, StoreError> {
+pub(crate) fn highest_number(db: &Connection, group: &AnyGroupId) -> Result<i64, StoreError> {
     let mut query = db.prepare_cached("SELECT coalesce(max(seq), 0) FROM messages WHERE group_id = ?1")?;
     Ok(query.query_row([group.key()], |row| row.get::<_, i64>(0))?.max(0))
 }

@@ -2,7 +2,8 @@
 //!
 //! - One transaction decides a task, by adding it to the table `tasks`. From then on it completes, also after a crash.
 //! - While a group has a task `Forget`, it has no row in `conversations`, and no reader returns any of its messages.
-//! - Whatever stores that group again first calls [`finish_forgetting`], so old and new messages never mix.
+//! - Whatever stores that group again first calls [`finish_forgetting`], so old and new messages never mix. A client does the steps
+//!   before it joins or imports, so that none is left for that call.
 //!
 //! The table `progress` has a row for each kind of task that is under way.
 
@@ -11,7 +12,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 use super::{
     bounds,
     budget::Budget,
-    dimls, imports,
+    dimls, imports, messages,
     timeline::{self, clamp, count_erasure},
 };
 use crate::model::{AnyGroupId, HistoryTask, MessageId, StoreError, TaskProgress};
@@ -96,7 +97,7 @@ pub(super) fn queue_forgetting(db: &Connection, group: &AnyGroupId) -> Result<()
 }
 
 /// Whether the messages of a group wait to be erased.
-pub(super) fn is_forgotten(db: &Connection, group: &AnyGroupId) -> Result<bool, StoreError> {
+pub(crate) fn is_forgotten(db: &Connection, group: &AnyGroupId) -> Result<bool, StoreError> {
     let mut query = db.prepare_cached("SELECT 1 FROM tasks WHERE kind = ?1 AND group_id = ?2")?;
     Ok(query.exists(params![tag(HistoryTask::Forget), group.key()])?)
 }
@@ -112,12 +113,7 @@ pub(super) fn finish_forgetting(db: &Connection, group: &AnyGroupId) -> Result<(
 
 /// Returns how many messages it has erased.
 fn erase(db: &Connection, group: &AnyGroupId, budget: &mut Budget) -> Result<u64, StoreError> {
-    let oldest = "SELECT seq, length(body) FROM messages WHERE group_id = ?1 ORDER BY seq";
-    let numbers: Vec<i64> = budget.take_rows(db, oldest, [group.key()])?;
-    if let Some(last) = numbers.last() {
-        let mut delete = db.prepare_cached("DELETE FROM messages WHERE group_id = ?1 AND seq <= ?2")?;
-        delete.execute(params![group.key(), last])?;
-    }
+    let erased = messages::delete_oldest(db, group, i64::MAX, budget)?;
     if let AnyGroupId::Dimls(dgroup) = group {
         dimls::erase_messages(db, dgroup, budget)?;
     }
@@ -127,7 +123,7 @@ fn erase(db: &Connection, group: &AnyGroupId, budget: &mut Budget) -> Result<u64
         remove(db, HistoryTask::Forget, group)?;
         count_erasure(db)?;
     }
-    Ok(numbers.len() as u64)
+    Ok(erased as u64)
 }
 
 /// Queues the deletion of all but the newest `kept` messages of a group. Returns whether there are more than that.
@@ -198,7 +194,7 @@ pub(super) fn advance(
 }
 
 /// The total is an estimate, but `done` reaches it exactly when the task is complete.
-pub(super) fn report(task: HistoryTask, done: i64, total: i64, has_more: bool) -> TaskProgress {
+pub(crate) fn report(task: HistoryTask, done: i64, total: i64, has_more: bool) -> TaskProgress {
     let total = total.max(done + i64::from(has_more)).unsigned_abs();
     TaskProgress { task, done: if has_more { done.unsigned_abs() } else { total }, total }
 }

@@ -98,14 +98,6 @@ fn register(state: Arc<dyn Database>) -> String {
     name
 }
 
-/// Copies a database into an empty one.
-pub(super) fn copy(db: &Connection, into: Arc<dyn Database>) -> Result<(), StoreError> {
-    let name = register(into);
-    let copied = db.execute("VACUUM INTO ?1", [format!("file:{name}?vfs={NAME}")]);
-    states().remove(&name);
-    Ok(copied.map(drop)?)
-}
-
 struct File(Box<dyn Part>);
 
 impl File {

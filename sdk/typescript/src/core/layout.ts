@@ -5,8 +5,15 @@
 //           If the top bit of the length is set, a page and an offset follow instead, where those bytes were before the step.
 // "head"    The size of the database (8 bytes), the number of pages in the store (4), and that of log records (4).
 // "opening" Numbers of pages, 4 bytes each: see opening.ts.
+// "block/N" In format 2, 256 bytes of the database. A migration replaces them by pages, from the first on.
+import type { Store } from "../store.js"
 
 export const PAGE_BYTES = 2048
+export const BLOCK_BYTES = 256
+/** The blocks whose keys differ only in their last three digits. */
+export const BATCH_BLOCKS = 0x1000
+/** The pages whose keys differ only in their last two digits. */
+const BATCH_PAGES = 0x100
 export const HEAD = "head"
 export const OPENING = "opening"
 /** Never has a value. Deleting anything makes a store drop the old values that it may still have. */
@@ -34,6 +41,7 @@ export type Patch = Place & ({ readonly bytes: Uint8Array } | { readonly from: P
 export const hexOf = (number: number): string => number.toString(16).padStart(8, "0")
 export const pageKey = (number: number): string => `page/${hexOf(number)}`
 export const logKey = (number: number): string => `log/${hexOf(number)}`
+export const blockKey = (number: number): string => `block/${hexOf(number)}`
 const viewOf = (bytes: Uint8Array) => new DataView(bytes.buffer, bytes.byteOffset, bytes.length)
 
 export function encodeHead({ size, pages, records }: Head): Change {
@@ -48,6 +56,20 @@ export function decodeHead(bytes: Uint8Array | undefined): Head | undefined {
   if (bytes?.length !== HEAD_BYTES) return undefined
   const view = viewOf(bytes)
   return { size: Number(view.getBigUint64(0)), pages: view.getUint32(8), records: view.getUint32(12) }
+}
+
+/** The prefixes of all keys but "identity". Without the `largeParts`, their size does not depend on the history. */
+export const SMALL_PARTS = ["page/", "block/", "log/", OPENING, HEAD]
+
+/** The prefixes of the database's keys, for at most 1 MiB each. A caller that removes them in this order finds the rest again. */
+export async function largeParts(store: Store): Promise<string[]> {
+  const { size = 0, pages = 0 } = decodeHead(await store.get(HEAD)) ?? {}
+  const blocks: string[] = []
+  for (let first = size / BLOCK_BYTES; await store.get(blockKey(first)); first += BATCH_BLOCKS) blocks.push(blockKey(first).slice(0, -3))
+  // Otherwise they are all removed, or the head is damaged.
+  const hasLastPage = pages > 0 && (await store.get(pageKey(pages - 1)))
+  const batches = Array.from({ length: hasLastPage ? Math.ceil(pages / BATCH_PAGES) : 0 }, (_, batch) => pageKey(batch * BATCH_PAGES).slice(0, -2))
+  return [...batches, ...blocks.reverse()]
 }
 
 const sizeOf = (patch: Patch) => PATCH_HEADER_BYTES + ("bytes" in patch ? patch.bytes.length : PLACE_BYTES)

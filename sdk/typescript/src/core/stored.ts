@@ -5,15 +5,23 @@ import { concat, isEqual, nameOf } from "../bytes.js"
 import { ConcordatError, STATE_UNWRITABLE } from "../error.js"
 import { FORMATS } from "../formats.js"
 import type { Store } from "../store.js"
-import { type Change, decodeHead, decodePatches, encodeHead, HEAD, type Head, hexOf, logKey, PAGE_BYTES, pageKey } from "./layout.js"
+import {
+  BATCH_BLOCKS,
+  BLOCK_BYTES,
+  blockKey,
+  type Change,
+  decodeHead,
+  decodePatches,
+  encodeHead,
+  HEAD,
+  type Head,
+  logKey,
+  PAGE_BYTES,
+  pageKey,
+} from "./layout.js"
 import { DIRTY_PAGES } from "./pages.js"
 
 const FORMAT = FORMATS.pages
-/** It has the database in "block/" and a number, 256 bytes each. */
-const FORMAT_OF_BLOCKS = FORMATS.blocks
-const BLOCK_BYTES = 256
-/** The blocks whose keys differ only in their last three digits. */
-const BATCH_BLOCKS = 0x1000
 
 const incomplete = (): ConcordatError =>
   new ConcordatError("STATE_DAMAGED", "a part of this state is missing: restore it from a copy, or begin with a new one")
@@ -35,7 +43,7 @@ export async function openStored(
   const { format, clientId: owner } = fromBinary(IdentitySchema, stored)
   const refuse = (why: string) => new ConcordatError("STATE_UNKNOWN", `this state ${why}`)
   const hasPages = format === FORMAT || format === FORMATS.pagesWithoutOwner
-  if (!hasPages && format !== FORMAT_OF_BLOCKS) throw refuse(`has format ${format}, and this version reads up to ${FORMAT}: use a newer one`)
+  if (!hasPages && format !== FORMATS.blocks) throw refuse(`has format ${format}, and this version reads up to ${FORMAT}: use a newer one`)
   if (!isEqual(owner, clientId)) throw refuse(`is that of ${nameOf(owner)}, not of ${nameOf(clientId)}: choose another state`)
   let head = hasPages ? decodeHead(await store.get(HEAD)) : { size: 0, pages: 0, records: 0 }
   while (head && (await store.get(blockKey(head.size / BLOCK_BYTES)))) {
@@ -46,8 +54,6 @@ export async function openStored(
   const changes = head.records > 0 ? await replay(store, head) : []
   return { size: head.size, changes: format === FORMATS.pagesWithoutOwner ? [identity, ...changes] : changes }
 }
-
-const blockKey = (number: number) => `block/${hexOf(number)}`
 
 /** SQLite's header has the size of its pages and their number. */
 function sizeOfDatabase(firstPage: Uint8Array): number {

@@ -115,7 +115,7 @@ impl GroupDriver<'_> {
     async fn decline(&self) -> Result<(), Error> {
         if self.damage()?.is_some() {
             self.client.write_timeline(|db| timeline::forget_stay(db, &self.group.into()))?;
-            return self.keep_only_messages();
+            return self.keep_only_messages().await;
         }
         // The answer is for this stay, even if the next one begins while the call waits.
         let record = self.record()?;

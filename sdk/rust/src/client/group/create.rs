@@ -125,20 +125,28 @@ impl Client {
             (None, region) => self.new_group_id(region.as_deref()).await?,
         };
         let driver = self.driver(&id);
-        let call = driver.begin(|db, crypto| {
+        let clear = |db: &rusqlite::Connection| {
             let known = groups::read_record(db, &id)?;
             if known.is_some_and(|record| record.status != Status::Left(LeftReason::NeverJoined)) {
                 return Err(Error::GroupExists);
             }
-            groups::delete(db, &id)?;
-            // Only a group with verified handshakes can be a direct conversation.
-            let private = driver.options().private_handshakes && direct::random_part(id.as_bytes()).is_none();
-            let (_, mut work) =
-                Work::create(db, crypto, driver.me(), id.clone(), new.kind, new.policy, private)?;
-            let call = work.push_intents(Origin::Create, true, actions);
-            driver.invite_own_devices(&mut work, call);
-            Ok((driver.attend(Some(&id), call), work))
-        })?;
+            Ok(groups::delete(db, &id)?)
+        };
+        // An archive may have brought messages under this id. They are erased in steps.
+        driver.transaction(|db| clear(db))?;
+        let call = driver
+            .begin(|db, crypto| {
+                clear(db)?;
+                // Only a group with verified handshakes can be a direct conversation.
+                let private =
+                    driver.options().private_handshakes && direct::random_part(id.as_bytes()).is_none();
+                let (_, mut work) =
+                    Work::create(db, crypto, driver.me(), id.clone(), new.kind, new.policy, private)?;
+                let call = work.push_intents(Origin::Create, true, actions);
+                driver.invite_own_devices(&mut work, call);
+                Ok((driver.attend(Some(&id), call), work))
+            })
+            .await?;
         call.finish().await?;
         driver.send_name().await;
         Ok(id)

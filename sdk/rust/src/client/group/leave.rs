@@ -71,7 +71,7 @@ impl GroupDriver<'_> {
 
     pub(super) async fn leave(&self) -> Result<(), Error> {
         if self.damage()?.is_some() {
-            return self.keep_only_messages();
+            return self.keep_only_messages().await;
         }
         if self.record()?.status == Status::Waiting {
             // If it has been added again, it can tell the members.
@@ -115,7 +115,8 @@ impl GroupDriver<'_> {
     }
 
     /// Ends the stay in a group that cannot be loaded. Its messages stay, like those of an archive.
-    pub(super) fn keep_only_messages(&self) -> Result<(), Error> {
+    pub(super) async fn keep_only_messages(&self) -> Result<(), Error> {
+        self.client.tasks().erase_if_forgotten(&self.group.into()).await?;
         let (kind, seq) =
             self.record().map_or((GroupKind::Mls, UNKNOWN_POSITION), |record| (record.kind(), record.seq));
         self.transaction(|db| {

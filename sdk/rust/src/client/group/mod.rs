@@ -219,10 +219,11 @@ impl<'c> GroupDriver<'c> {
     }
 
     /// Stores the new state that `begin` creates.
-    pub(super) fn begin<T>(
+    pub(super) async fn begin<T>(
         &self,
         begin: impl for<'a> FnOnce(&'a Connection, &'a Arc<RustCrypto>) -> Result<(T, Work<'a>), Error>,
     ) -> Result<T, Error> {
+        self.client.tasks().erase_if_forgotten(&self.group.into()).await?;
         let (result, is_invited) = self.with_store(|store| {
             lock(&self.groups().open).clear();
             let (result, is_invited, saved) = store.transaction(|db| {

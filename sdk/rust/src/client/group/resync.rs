@@ -371,7 +371,8 @@ impl GroupDriver<'_> {
                 work.push_intents(Origin::Resync, false, repairs);
             }
             Ok(((), work))
-        })?;
+        })
+        .await?;
         self.mark_checked();
         Ok(())
     }

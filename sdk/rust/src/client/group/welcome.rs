@@ -328,13 +328,13 @@ impl GroupDriver<'_> {
         let was_removed = self.record().is_ok_and(|record| {
             matches!(record.status, Status::Left(LeftReason::Removed { .. } | LeftReason::RemovedUnseen))
         });
-        let used_up = match join(invitation.clone()) {
+        let used_up = match join(invitation.clone()).await {
             // Whether a Welcome has the ratchet tree shows only when it is decrypted.
             Err(error @ (Error::Mls { .. } | Error::Demls(_)))
                 if !error.is_storage() && !error.is_unproven_welcome() =>
             {
                 invitation.entry.tree = Some(self.ratchet_tree(welcome.seq).await?.ok_or(error)?);
-                join(invitation)?
+                join(invitation).await?
             }
             joined => joined?,
         };

@@ -5,6 +5,7 @@
 //! was altered or moved is noticed when it is read. An older copy of the file, or of a page in its place, is not.
 
 mod blocks;
+mod conversion;
 #[cfg(test)]
 mod tests;
 mod vfs;
@@ -20,7 +21,11 @@ use std::{
 
 use rusqlite::Connection;
 
-use self::blocks::{BLOCK_BYTES, Blocks, FORMAT, HEADER_BYTES, Keys, MAGIC};
+pub(super) use self::conversion::discard_copy;
+use self::{
+    blocks::{Blocks, FORMAT, HEADER_BYTES, Keys, MAGIC},
+    conversion::convert,
+};
 use super::{
     Opening, Store, beside, configure, connect,
     lock::{Lock, LockFile, private},
@@ -31,21 +36,19 @@ use super::{
     use_rollback_journal,
     vfs::Database,
 };
-use crate::model::{KeyError, StoreError};
+use crate::model::{KeyError, StoreError, TaskProgress};
 
 /// Ends the name of the write-ahead log. Not SQLite's own ending: a program without the key would take the log for garbage, and delete it.
 const LOG: &str = "-redo";
 /// Ends the name of the rollback journal of formats 1 and 2.
 const JOURNAL: &str = "-undo";
-/// Ends the name of the copy of a plain or older state, until it takes that one's place.
-const UNFINISHED: &str = "-encrypting";
 
 impl Store {
     /// Like [`open`](Store::open), but encrypts the whole file. `key` must be random, not a password. Keep it
     /// in the platform's secret storage, because the state cannot be recovered without it.
     ///
-    /// An unencrypted file at `path` is converted. After a crash it is intact, and either unencrypted or
-    /// encrypted. The plaintext is overwritten, but copies may remain in backups and on flash storage.
+    /// An unencrypted file at `path` is converted. After a crash it is intact, and the conversion continues where it
+    /// was. The plaintext is overwritten, but copies may remain in backups and on flash storage.
     ///
     /// # Errors
     /// If `key` is not the file's key, [`StoreError::key_error`] returns [`KeyError::Wrong`] and the file is
@@ -56,7 +59,7 @@ impl Store {
 
     /// Like [`open_encrypted`](Store::open_encrypted), but waits up to `wait` for the file's lock.
     pub fn open_encrypted_within(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Store, StoreError> {
-        Opening::encrypted(path, key, wait, true)?.finish(drop)
+        Opening::encrypted(path, key, wait, true, drop)?.finish(drop)
     }
 
     /// Like [`open_encrypted_within`](Store::open_encrypted_within), but does not convert an unencrypted state. A missing or empty file
@@ -68,23 +71,31 @@ impl Store {
     /// # Errors
     /// If the state is not encrypted, [`StoreError::key_error`] returns [`KeyError::NotEncrypted`] and its content is unchanged.
     pub fn open_encrypted_only(path: &Path, key: &[u8; 32], wait: Duration) -> Result<Store, StoreError> {
-        Opening::encrypted(path, key, wait, false)?.finish(drop)
+        Opening::encrypted(path, key, wait, false, drop)?.finish(drop)
     }
 }
 
 impl Opening {
     /// Like [`Store::open_encrypted_within`], or without `converts` like [`Store::open_encrypted_only`], but leaves the migration to the caller.
+    /// Reports the progress of a conversion.
     pub fn encrypted(
         path: &Path,
         key: &[u8; 32],
         wait: Duration,
         converts: bool,
+        mut report: impl FnMut(TaskProgress),
     ) -> Result<Opening, StoreError> {
-        open_or_convert(path, key, wait, converts).map(Opening)
+        open_or_convert(path, key, wait, converts, &mut report).map(Opening)
     }
 }
 
-fn open_or_convert(path: &Path, key: &[u8; 32], wait: Duration, converts: bool) -> Result<Store, StoreError> {
+fn open_or_convert(
+    path: &Path,
+    key: &[u8; 32],
+    wait: Duration,
+    converts: bool,
+    report: &mut dyn FnMut(TaskProgress),
+) -> Result<Store, StoreError> {
     // SQLite looks first: to open and close a plain state here would drop the lock of a `Store` that this process has on it.
     match connect(path, wait) {
         Ok((_lock, plain)) => {
@@ -96,7 +107,7 @@ fn open_or_convert(path: &Path, key: &[u8; 32], wait: Duration, converts: bool) 
             }
             schema::check(&plain)?;
             use_rollback_journal(&plain)?;
-            convert(plain, path, key, None)?;
+            convert(plain, path, key, None, report)?;
         }
         Err(error) if error.key_error().is_some() => {}
         Err(error) => return Err(error),
@@ -109,7 +120,7 @@ fn open_or_convert(path: &Path, key: &[u8; 32], wait: Duration, converts: bool) 
                 migration::begin(&mut db)?;
                 return Ok(Store::with_wal(db, path, LOG)?.owned_by(owner)?.opened_from(path, Some(key)));
             }
-            Some((db, older)) => convert(db, path, key, Some(older))?,
+            Some((db, older)) => convert(db, path, key, Some(older), report)?,
             None => {}
         }
     }
@@ -181,61 +192,6 @@ pub(super) fn begins_with_magic(file: &File) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
         read => read.map(|()| begin == *MAGIC),
     }
-}
-
-/// Puts a copy in the current format in the place of an open state, which is plain or has an older `format`.
-fn convert(db: Connection, path: &Path, key: &[u8; 32], format: Option<u8>) -> Result<(), StoreError> {
-    let io = |source| StoreError::File { path: path.to_owned(), source };
-    let real = path.canonicalize().map_err(io)?;
-    // Open to the end: closing it drops SQLite's lock.
-    let old = OpenOptions::new().read(true).write(true).open(&real).map_err(io)?;
-    if format.is_none() && begins_with_magic(&old).map_err(io)? {
-        // Another process was first, and the lock is on the file that it has replaced.
-        return Ok(());
-    }
-    let unfinished = beside(&real, UNFINISHED);
-    let copy = || {
-        let (new, pages, state) = empty_state(&unfinished, key).map_err(io)?;
-        vfs::export(&db, state)?;
-        pages.select_write_ahead_log().map_err(io)?;
-        new.sync_data().map_err(io)?;
-        // Nothing in them is needed: SQLite has rolled back what was unfinished, and a log is that of a deleted state.
-        for journal in ["-journal", JOURNAL, LOG] {
-            match fs::remove_file(beside(&real, journal)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),
-                _ => {}
-            }
-        }
-        fs::rename(&unfinished, &real).map_err(io)
-    };
-    copy().inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
-    sync_folder(&real).map_err(io)?;
-    // Under another name it is somebody's backup.
-    let left = old.metadata().map_err(io)?;
-    if left.nlink() == 0 {
-        let wiped =
-            (0..left.len()).step_by(BLOCK_BYTES).try_for_each(|at| old.write_all_at(&[0; BLOCK_BYTES], at));
-        if let Err(error) = wiped.and_then(|()| old.sync_data()) {
-            tracing::warn!(%error, "the state is converted, but its former bytes were not overwritten");
-        }
-    }
-    Ok(())
-}
-
-/// A new file with only its header. Its journal has no name, because an unfinished copy is never used.
-fn empty_state(path: &Path, key: &[u8; 32]) -> io::Result<(File, Blocks, vfs::State)> {
-    let ((header, keys), file) = (Keys::new(key)?, private().truncate(true).open(path)?);
-    file.write_all_at(&header, 0)?;
-    let journal = private().truncate(true).open(beside(path, JOURNAL))?;
-    fs::remove_file(beside(path, JOURNAL))?;
-    let lock = Lock::take(&file, Duration::ZERO)?.ok_or(io::ErrorKind::WouldBlock)?;
-    // Format 2 has the same pages, and the rollback journal that SQLite needs for the copy.
-    let [pages, journal] = Blocks::open(2, [file.try_clone()?, journal], &keys);
-    Ok((
-        file,
-        pages.try_clone()?,
-        vfs::State { pages, journal, has_log: false, _log_lock: None, _lock: Some(lock) },
-    ))
 }
 
 fn sync_folder(file: &Path) -> io::Result<()> {

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use super::*;
+use super::{blocks::BLOCK_BYTES, conversion::UNFINISHED, *};
 
 const KEY: &[u8; 32] = &[7; 32];
 const SECRET: &str = "meet me at the old mill";

@@ -7,7 +7,7 @@
 use std::{ffi::c_int, sync::Arc};
 
 use rsqlite_vfs::{DeviceCharacteristics, SectorSize, VfsError, VfsErrorCode, VfsResult};
-use rusqlite::{Connection, ffi};
+use rusqlite::ffi;
 
 use super::{
     Lock, LockFile,
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     model::StoreError,
-    store::vfs::{Database, Part, copy, failed},
+    store::vfs::{Database, Part, connect, failed},
 };
 
 /// SQLite's log begins with a header of 32 bytes. It is stored at the end of block 0, so that frame N is block N.
@@ -42,12 +42,13 @@ impl State {
     }
 }
 
-/// Copies a database into an empty state, in pages that have room for their encryption.
-pub(super) fn export(db: &Connection, into: State) -> Result<(), StoreError> {
+/// Writes the first page of an empty state, which makes SQLite leave room for the encryption in all pages.
+pub(super) fn initialize(state: State) -> Result<(), StoreError> {
+    let db = connect(Arc::new(state))?;
     db.pragma_update(None, "page_size", BLOCK_BYTES as u32)?;
     let mut reserved = OVERHEAD_BYTES as c_int;
     // SAFETY: the connection is open and only used by this thread, and this operation takes a pointer to an int, which it does not keep.
-    // If it fails, `Blocks::write` refuses the copy.
+    // If it fails, `Blocks::write` refuses the page.
     #[allow(unsafe_code)]
     unsafe {
         ffi::sqlite3_file_control(
@@ -57,7 +58,7 @@ pub(super) fn export(db: &Connection, into: State) -> Result<(), StoreError> {
             (&raw mut reserved).cast(),
         );
     }
-    copy(db, Arc::new(into))
+    Ok(db.pragma_update(None, "user_version", 0)?)
 }
 
 /// A state or its journal.

@@ -237,7 +237,7 @@ fn check(version: i32, count: i64, key: Option<&[u8; 32]>, rng: &Randomness) {
     fs::copy(&path, &copy).unwrap();
     let open = || match key {
         #[cfg(unix)]
-        Some(key) => Opening::encrypted(&path, key, Duration::ZERO, true).unwrap(),
+        Some(key) => Opening::encrypted(&path, key, Duration::ZERO, true, drop).unwrap(),
         _ => Opening::plain(&path, Duration::ZERO).unwrap(),
     };
     let (mut opening, mut reports) = (open(), Vec::new());
@@ -254,6 +254,8 @@ fn check(version: i32, count: i64, key: Option<&[u8; 32]>, rng: &Randomness) {
         assert!(reports.is_sorted_by_key(|progress| progress.done), "{reports:?}");
     }
     assert_eq!(reports.len() > 2, version < 12, "{reports:?}");
+    let integrity: String = opening.0.db().query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
+    assert_eq!(integrity, "ok");
     assert_same(opening.0.db(), &migrate_at_once(&copy), version);
 }
 
@@ -273,6 +275,26 @@ fn every_released_version_is_migrated_whole_wherever_it_is_interrupted() {
 #[test]
 fn a_year_of_every_released_version_is_migrated_whole() {
     check_all(A_YEAR);
+}
+
+/// SQLite frees a table or an index in one instruction, which `count_steps` does not see.
+#[test]
+fn no_step_of_a_migration_frees_more_than_its_budget() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    old_state(&path, 11, 12_000, &seeded_rng());
+    let db = Connection::open(&path).unwrap();
+    db.execute_batch("PRAGMA synchronous = OFF; VACUUM; BEGIN").unwrap();
+    let free_bytes = || -> i64 {
+        let query = "SELECT freelist_count * page_size FROM pragma_freelist_count, pragma_page_size";
+        db.query_row(query, [], |row| row.get(0)).unwrap()
+    };
+    set_tables_aside(&db, 11).unwrap();
+    while is_under_way(&db).unwrap() {
+        let before = free_bytes();
+        step(&db).unwrap();
+        assert!(free_bytes() - before <= 512 << 10, "from {before} to {}", free_bytes());
+    }
 }
 
 #[test]
