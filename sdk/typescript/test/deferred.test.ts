@@ -1,7 +1,9 @@
 // The client on ts-mls makes each change that it has stored, unless a later removal or request to leave has withdrawn it.
 import assert from "node:assert/strict"
 import { after, before, type TestContext, test } from "node:test"
+import { create, fromBinary } from "@bufbuild/protobuf"
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect"
+import { GroupSchema } from "../gen/concordat/client/v1/state_pb.js"
 import { nameOf } from "../src/bytes.js"
 import { type Group, MemoryStore, tsMls } from "../src/node.js"
 import { agree, type Circumstances, open, until } from "./people.js"
@@ -25,12 +27,19 @@ let scenes = 0
 /** Uma and Tom are in a group, and `weather` decides about Uma's calls. */
 async function scene(t: TestContext) {
   const suffix = scenes++
-  const meet = async (name: string, circumstances: Circumstances = {}) => {
-    const met = await open(gateway.address, `${name}${suffix}`, { engine: tsMls(), keyPackages: 3, ...circumstances })
+  const meet = async (name: string, circumstances: Circumstances = {}, device = "") => {
+    const met = await open(gateway.address, `${name}${suffix}${device}`, { engine: tsMls(), keyPackages: 3, ...circumstances })
     t.after(() => met.client.close())
     return met
   }
-  const [store, line] = [new MemoryStore(), { weather: passing }]
+  let stored = create(GroupSchema)
+  const store = new (class extends MemoryStore {
+    override async write(changes: Parameters<MemoryStore["write"]>[0]) {
+      await super.write(changes)
+      for (const [key, value] of changes) if (value && key.startsWith("group/")) stored = fromBinary(GroupSchema, value)
+    }
+  })()
+  const line = { weather: passing }
   const start = () => meet("uma", { store, patienceMs: 500, weather: (next) => (request) => line.weather(next)(request) })
   const [tom, target, other] = await Promise.all([meet("tom"), meet("target"), meet("other")])
   let uma = await start()
@@ -44,6 +53,8 @@ async function scene(t: TestContext) {
     target,
     id: target.client.id,
     other,
+    meet,
+    isSettled: () => !stored.deferred && !stored.change,
     group: () => group,
     async restart(meanwhile: () => Promise<unknown>, weather = passing) {
       await uma.client.close()
@@ -159,4 +170,66 @@ test("an invitation that keeps failing holds back no other one, and no message",
   line.weather = (next) => (request) => (request.method.name.startsWith("Claim") && isForTarget(request.message) ? down() : next(request))
   assert.equal(await hasTarget(), false)
   await tom.next("message", ({ text }) => text === "stored")
+})
+
+test("removing a person withdraws the stored invitation of their device", async (t) => {
+  const { line, toms, id, other, group, meet, hasTarget } = await scene(t)
+  const phone = (await meet("target", {}, ";device=phone")).client.id
+  line.weather = losing(/^Claim/)
+  await assert.rejects(group().invite(phone, other.client.id), { isTemporary: true })
+  await toms.invite(phone)
+  await group().sync()
+  await group().remove(id)
+  line.weather = passing
+  await hasTarget()
+  assert.ok(!toms.members.includes(phone))
+})
+
+// The last call about the target decides, whatever fails in between.
+const CALLS = ["invite", "remove", "refused invitation"] as const
+for (const isMember of [false, true]) {
+  for (const isOnline of [false, true]) {
+    test(`concurrent calls take effect in their order, ${isOnline ? "online" : "offline"}, for a ${isMember ? "member" : "stranger"}`, async (t) => {
+      const { line, toms, id, group, isSettled } = await scene(t)
+      for (const calls of CALLS.flatMap((first) => CALLS.filter((second) => second !== first).map((second) => [first, second]))) {
+        await (isMember ? toms.invite(id) : toms.remove(id))
+        await agree(group(), toms)
+        // A claim is refused in any case.
+        line.weather = isOnline ? passing : losing(/^(Read|Submit)/)
+        const make = (call: string | undefined) =>
+          call === "remove" ? group().remove(id) : group().invite(id, ...(call === "invite" ? [] : ["nobody"]))
+        const outcomes = await Promise.allSettled(calls.map(make))
+        line.weather = passing
+        const counting = calls.filter((_, at) => outcomes[at]?.status === "fulfilled" || (outcomes[at] as PromiseRejectedResult).reason.isTemporary)
+        const expected = counting.length === 0 ? isMember : counting.at(-1) !== "remove"
+        await until(isSettled, () => `a change is still stored after ${calls}`)
+        await group().sync()
+        assert.equal(group().members.includes(id), expected, `after ${calls}, of which ${counting} count`)
+      }
+    })
+  }
+}
+
+test("a rejected token discards no stored change", async (t) => {
+  const { line, id, other, group, restart, hasTarget } = await scene(t)
+  await group().invite(id)
+  line.weather = losing(/^(Submit|Claim)/)
+  for (const call of [() => group().update(), () => group().remove(id), () => group().invite(other.client.id)]) {
+    await assert.rejects(call(), { isTemporary: true })
+  }
+  line.weather = () => () => Promise.reject(new ConnectError("expired", Code.Unauthenticated))
+  await assert.rejects(group().send("hello"), { reason: "UNAUTHENTICATED" })
+  await restart(async () => {})
+  assert.equal(await hasTarget(), false)
+})
+
+test("a removal that waits behind another call survives a restart, and withdraws the invitation between them", async (t) => {
+  const { line, id, other, group, restart, hasTarget } = await scene(t)
+  await group().invite(id)
+  line.weather = losing(/^Submit/)
+  const calls = Promise.allSettled([group().update(), group().invite(id), group().remove(id)])
+  await assert.rejects(group().send("hello"), { isTemporary: true })
+  await restart(() => calls)
+  await group().invite(other.client.id)
+  assert.equal(await hasTarget(), false)
 })

@@ -195,7 +195,9 @@ impl<'a> Tasks<'a> {
     pub(crate) async fn erase_if_forgotten(&self, group: &AnyGroupId) -> Result<(), Error> {
         while self.with_store(|store| tasks::is_forgotten(store.db(), group))? {
             let _turn = self.state.turn.lock().await;
-            self.step(&[Forget])?;
+            if !self.step(&[Forget])? {
+                break;
+            }
             yield_now().await;
         }
         Ok(())

@@ -8,7 +8,7 @@ import { ConcordatError } from "../error.js"
 import type { ChatMessage, Told } from "../events.js"
 import { deviceOf, personOf } from "../people.js"
 import { follow, PAST_EPOCHS } from "./chain.js"
-import { withdrawInvitations } from "./deferred.js"
+import { finishCommit, withdrawInvitations } from "./deferred.js"
 import type { Group } from "./group.js"
 import { compareMembers, tellNewKeys } from "./members.js"
 import type { Back } from "./voids.js"
@@ -122,13 +122,13 @@ async function committed(draft: Draft, entry: Entry, message: Uint8Array): Promi
   const before = held(draft)
   if (isOwn) {
     draft.mls = before.advance(record.change?.next ?? NOTHING)
-    delete record.change
+    finishCommit(record)
   } else {
     const { next, added = [] } = await nextState(before, entry, message)
     draft.mls = next
     superseded(draft, entry)
     if (next.isRemoved) tellNewKeys(draft, before.members, added, entry.seq)
-    // An own removal has replaced older invitations when it was asked for.
+    // An own removal has withdrawn the earlier invitations when it was asked for.
     else withdrawInvitations(record, before.members, next.members)
   }
   record.restored = false

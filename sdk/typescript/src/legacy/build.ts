@@ -2,9 +2,9 @@
 import { create, toBinary } from "@bufbuild/protobuf"
 import type { Change, Outgoing } from "../../gen/concordat/client/v1/state_pb.js"
 import { SubmitRequestSchema } from "../../gen/concordat/gateway/v1/gateway_pb.js"
-import { isEqual, nameOf } from "../bytes.js"
-import { personOf } from "../people.js"
+import { isEqual } from "../bytes.js"
 import { type Draft, held } from "./apply.js"
+import { covers, finishCommit } from "./deferred.js"
 
 /** Builds what this client wants in the epoch that the group is in now; nothing, if nothing of it is left to do. */
 export async function build(draft: Draft): Promise<Change | undefined> {
@@ -13,10 +13,8 @@ export async function build(draft: Draft): Promise<Change | undefined> {
   if (!change || change.request.length > 0) return change
   const mls = held(draft)
   const leavesOf = (client: Uint8Array) => mls.members.filter(({ clientId }) => isEqual(clientId, client))
-  // A person goes with all its devices, which may have come in by themselves.
-  const gone = new Set(change.remove.map(nameOf))
-  const goes = (client: string) => gone.has(client) || gone.has(personOf(client))
-  const remove = new Set(mls.members.filter(({ clientId }) => gone.size > 0 && goes(nameOf(clientId))).map(({ leaf }) => leaf))
+  const goes = covers(change.remove)
+  const remove = new Set(mls.members.filter(({ clientId }) => goes(clientId)).map(({ leaf }) => leaf))
   const add: Uint8Array[] = []
   const recipients: { clientId: Uint8Array; keyPackageRef: Uint8Array }[] = []
   for (const { clientId, keyPackage } of change.add) {
@@ -28,7 +26,7 @@ export async function build(draft: Draft): Promise<Change | undefined> {
     recipients.push({ clientId, keyPackageRef: ref })
   }
   if (add.length === 0 && remove.size === 0 && !change.update && !mls.hasCommittable) {
-    delete record.change
+    finishCommit(record)
     return undefined
   }
   const { message, welcome, groupInfo, next, isMembersOnly } = await mls.commit(add, [...remove])

@@ -1,21 +1,28 @@
-// The changes that the program has asked for, and that no commit carries yet.
+// The changes that the program has asked for, and that the log does not have yet.
 //
-// From its call until it is made, refused or withdrawn, a change is stored either in `deferred` or in `change`. Whatever the client learns in
-// between therefore finds it.
+// A change is stored when its call begins, so whatever the client learns from then on finds it. It is taken out only when it is made, when
+// it is refused itself, or when a later removal withdraws it. An invitation beside a removal of the same client is therefore the later one,
+// and removals are made first.
 import { create } from "@bufbuild/protobuf"
 import { type Change, Change_Kind, ChangeSchema, type Group as GroupRecord } from "../../gen/concordat/client/v1/state_pb.js"
-import { hex, isEqual } from "../bytes.js"
+import { hex, isEqual, nameOf } from "../bytes.js"
 import type { MlsMember } from "../engine.js"
+import { personOf } from "../people.js"
 
 /** A change that the program has asked for, by client ids. */
 export interface Wanted {
-  readonly add: Uint8Array[]
+  add: Uint8Array[]
   readonly remove: Uint8Array[]
   readonly update: boolean
 }
 
-const has = (ids: readonly Uint8Array[], id: Uint8Array) => ids.some((other) => isEqual(other, id))
-const without = (ids: readonly Uint8Array[], others: readonly Uint8Array[]) => ids.filter((id) => !has(others, id))
+export const has = (ids: readonly Uint8Array[], id: Uint8Array): boolean => ids.some((other) => isEqual(other, id))
+
+/** Whether a removal of `removed` covers a client. A person goes with all its devices, which may have come in by themselves. */
+export function covers(removed: readonly Uint8Array[]): (id: Uint8Array) => boolean {
+  const names = new Set(removed.map(nameOf))
+  return (id) => names.size > 0 && (names.has(nameOf(id)) || names.has(personOf(nameOf(id))))
+}
 
 export const wantedBy = ({ add, remove, update }: Change = create(ChangeSchema)): Wanted => ({
   add: add.map(({ clientId }) => clientId),
@@ -23,38 +30,55 @@ export const wantedBy = ({ add, remove, update }: Change = create(ChangeSchema))
   update,
 })
 
+const minus = ({ add, remove, update }: Wanted, other: Wanted): Wanted => ({
+  add: add.filter((id) => !has(other.add, id)),
+  remove: remove.filter((id) => !has(other.remove, id)),
+  update: update && !other.update,
+})
+
 function store(record: GroupRecord, { add, remove, update }: Wanted): void {
   if (add.length === 0 && remove.length === 0 && !update) delete record.deferred
   else record.deferred = create(ChangeSchema, { add: add.map((clientId) => ({ clientId })), remove, update })
 }
 
-/** Stores a change. It replaces older ones for the same clients. */
-export function defer(record: GroupRecord, { add, remove, update }: Wanted): void {
-  const [old, named] = [wantedBy(record.deferred), [...add, ...remove]]
-  store(record, { add: [...without(old.add, named), ...add], remove: [...without(old.remove, named), ...remove], update: update || old.update })
-}
-
-/** Takes a change out, because a commit carries it now or because it was refused. */
-export function settle(record: GroupRecord, { add, remove, update }: Wanted): void {
+/** Stores a change. Returns the part of it that was not stored before. */
+export function defer(record: GroupRecord, wanted: Wanted): Wanted {
+  withdraw(record, covers(wanted.remove))
   const old = wantedBy(record.deferred)
-  store(record, { add: without(old.add, add), remove: without(old.remove, remove), update: old.update && !update })
+  const fresh = minus(wanted, old)
+  store(record, { add: [...old.add, ...fresh.add], remove: [...old.remove, ...fresh.remove], update: old.update || fresh.update })
+  return fresh
 }
 
-/** Lets a new commit carry deferred changes, apart from the invitations that were withdrawn while their KeyPackages were claimed. */
-export function takeOn(record: GroupRecord, change: Change): void {
-  const awaited = wantedBy(record.deferred).add
-  change.add = change.add.filter(({ clientId }) => has(awaited, clientId))
-  settle(record, wantedBy(change))
+/** Takes out a change that is made or refused. */
+export function settle(record: GroupRecord, wanted: Wanted): void {
+  store(record, minus(wantedBy(record.deferred), wanted))
 }
 
-/** The state that the pending commit was made for is replaced, so its changes are deferred again. */
-export function dropCommit(record: GroupRecord): void {
-  if (record.change?.kind === Change_Kind.COMMIT) {
-    const newer = wantedBy(record.deferred)
-    store(record, wantedBy(record.change))
-    defer(record, newer)
-  }
+/** The pending commit is in the log, or has nothing left to do. */
+export function finishCommit(record: GroupRecord): void {
+  settle(record, wantedBy(record.change))
   delete record.change
+}
+
+/** The pending commit is refused or cannot be built. Its invitations may come from several calls, so their attempts decide about them. */
+export function refuseCommit(record: GroupRecord): void {
+  settle(record, { ...wantedBy(record.change), add: [] })
+  delete record.change
+}
+
+/** The state that the pending commit was made for is replaced. Older versions have stored its changes nowhere else. */
+export function dropCommit(record: GroupRecord): void {
+  const { change, deferred } = record
+  delete record.change
+  if (change?.kind !== Change_Kind.COMMIT) return
+  store(record, wantedBy(change))
+  defer(record, wantedBy(deferred))
+}
+
+function withdraw(record: GroupRecord, isGone: (id: Uint8Array) => boolean): void {
+  if (record.change) record.change.add = record.change.add.filter(({ clientId }) => !isGone(clientId))
+  settle(record, { add: wantedBy(record.deferred).add.filter(isGone), remove: [], update: false })
 }
 
 type Members = readonly Pick<MlsMember, "clientId" | "isLeaving">[]
@@ -63,7 +87,5 @@ type Members = readonly Pick<MlsMember, "clientId" | "isLeaving">[]
 export function withdrawInvitations(record: GroupRecord, before: Members, after: Members): void {
   const staying = (members: Members) => new Set(members.filter(({ isLeaving }) => !isLeaving).map(({ clientId }) => hex(clientId)))
   const [stayed, stays] = [staying(before), staying(after)]
-  const isGone = (id: Uint8Array) => stayed.has(hex(id)) && !stays.has(hex(id))
-  if (record.change) record.change.add = record.change.add.filter(({ clientId }) => !isGone(clientId))
-  settle(record, { add: wantedBy(record.deferred).add.filter(isGone), remove: [], update: false })
+  withdraw(record, (id) => stayed.has(hex(id)) && !stays.has(hex(id)))
 }

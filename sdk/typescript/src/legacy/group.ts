@@ -38,7 +38,7 @@ import {
 import { build, encryptNext } from "./build.js"
 import type { Position } from "./chain.js"
 import type { Client } from "./client.js"
-import { defer, dropCommit, settle, takeOn, type Wanted, wantedBy, withdrawInvitations } from "./deferred.js"
+import { covers, defer, dropCommit, has, refuseCommit, settle, type Wanted, wantedBy, withdrawInvitations } from "./deferred.js"
 import { Lacking } from "./lacking.js"
 import { stored } from "./members.js"
 import { findBack, isVoid } from "./voids.js"
@@ -49,6 +49,8 @@ const ATTEMPTS = 64
 const NEEDS_RESYNC = ["PRUNED", "STUCK", "VOIDED", "CURSOR_AHEAD", "CURSOR_MISMATCH"]
 /** The last commit came without a GroupInfo. That passes: the next one brings one, or the last one is void. */
 const NO_WAY_IN = "GROUP_INFO_BEHIND"
+/** These errors need the user, and say nothing about the change that has met them. */
+const NO_REFUSALS = ["UNAUTHENTICATED", "FOREIGN_STATE"]
 const WAY_IN_PAUSE_MS = 500
 /** How long a commit waits for its turn before it looks again whether it is still wanted. */
 const LONGEST_TURN_MS = 30_000
@@ -72,6 +74,10 @@ export class Group extends Lacking implements AnyGroup {
   #record: GroupRecord
   #mls: MlsGroup | undefined
   readonly #state = new Lock()
+  /** Changes are made in the order of their calls. It is taken before `#changes`. */
+  readonly #requests = new Lock()
+  /** The changes of the calls that have not returned. */
+  readonly #waiting = new Set<Wanted>()
   readonly #changes = new Lock()
   readonly #sends = new Lock()
   /** What `send` waits for: the number in the log, once it is there. */
@@ -80,8 +86,6 @@ export class Group extends Lacking implements AnyGroup {
   #isCurrent = false
   /** Set while the log is followed. */
   #signal: AbortSignal | undefined
-  /** The calls that are making their changes. Retries wait, so that each call gets the outcome of its own change. */
-  #requests = 0
   #isWorking = false
   #hasNews = false
   /** Messages that were stored since the old ones were last looked at. */
@@ -373,7 +377,7 @@ export class Group extends Lacking implements AnyGroup {
 
   async #finish(signal: AbortSignal): Promise<void> {
     if (this.#record.change) await this.#change()
-    const failures = this.#requests === 0 ? await this.#retryDeferred() : []
+    const failures = await this.#retryDeferred()
     if (this.#record.outbox.length > 0) await this.#flush()
     await this.#closeIfAlone()
     if (this.#mls?.hasCommittable) await sleep(Math.random() * PROPOSAL_DELAY_MS, signal)
@@ -381,21 +385,33 @@ export class Group extends Lacking implements AnyGroup {
     if (failures.length > 0) throw failures[0]
   }
 
-  /** Returns the errors of the invitations that have failed for now, which hold nothing else back. */
+  /** Returns the errors of the invitations, which hold nothing else back. */
   async #retryDeferred(): Promise<unknown[]> {
-    const { add, remove, update } = wantedBy(this.#record.deferred)
-    if (remove.length > 0 || update) await this.#carryOut({ add: [], remove, update })
+    if (!this.#record.deferred) return []
+    // A call that is under way makes its own change, and has to get the outcome.
+    await this.#requests.run(async () => {
+      await this.#change()
+      await this.#makeStoredRemovals()
+      if (this.#record.deferred?.update) await this.#change({ kind: Kind.COMMIT, update: true })
+    })
+    const [{ add }, failures] = [wantedBy(this.#record.deferred), [] as unknown[]]
     // A removal in the log withdraws an invitation.
     if (add.length > 0) await this.sync()
-    const failures: unknown[] = []
-    for (const id of add) {
-      if (this.#requests > 0 || !wantedBy(this.#record.deferred).add.some((awaited) => isEqual(awaited, id))) continue
-      await this.#carryOut({ add: [id], remove: [], update: false }).catch((cause) => {
-        if (!this.#isOpen(toConcordatError(cause))) throw cause
-        failures.push(cause)
-      })
-    }
+    for (const id of add) await this.#requests.run(() => this.#retryInvitation(id)).catch((cause) => failures.push(cause))
     return failures
+  }
+
+  async #retryInvitation(id: Uint8Array): Promise<void> {
+    // Their errors are not those of this invitation.
+    await this.#change()
+    await this.#makeStoredRemovals()
+    if (!has(wantedBy(this.#record.deferred).add, id)) return
+    const wanted = { add: [id], remove: [], update: false }
+    await this.#commit(wanted).catch(async (cause) => {
+      const error = toConcordatError(cause)
+      if (!this.#isOpen(error) && !NO_REFUSALS.includes(error.reason)) await this.#edit(async ({ record }) => settle(record, wanted))
+      throw cause
+    })
   }
 
   async #closeIfAlone(): Promise<void> {
@@ -485,28 +501,41 @@ export class Group extends Lacking implements AnyGroup {
 
   /** Makes a change that the program has asked for. If it fails for now, it stays stored and is made later. */
   async #request(wanted: Wanted): Promise<void> {
-    // Whoever is a member here may have left, or asked to, since the log was last read. That must not withdraw the invitation.
-    const synced = wanted.add.some((id) => this.#held?.members.some(({ clientId }) => isEqual(clientId, id))) ? this.sync() : undefined
-    await synced?.catch(() => {})
-    this.#requests++
-    try {
-      await this.#edit(async ({ record }) => isFollowed(record) && defer(record, wanted))
-      await this.#carryOut(wanted, synced)
-    } finally {
-      this.#requests--
-      if (this.#record.deferred || this.#record.change) this.#work()
+    const store = () => this.#edit(async ({ record }) => (isFollowed(record) ? defer(record, wanted) : wanted))
+    // A removal holds from its call on, also against the invitations that still wait for their turn.
+    const isRemoved = covers(wanted.remove)
+    for (const earlier of this.#waiting) earlier.add = earlier.add.filter((id) => !isRemoved(id))
+    const removal = wanted.remove.length > 0 ? store() : undefined
+    removal?.catch(() => {})
+    this.#waiting.add(wanted)
+    const work = async () => {
+      // Whoever is a member here may have left, or asked to, since the log was last read. That must not withdraw the invitation.
+      const synced = this.#held?.members.some(({ clientId }) => has(wanted.add, clientId)) ? this.sync() : undefined
+      await synced?.catch(() => {})
+      const fresh = await (removal ?? store())
+      try {
+        await synced
+        await this.#commit(wanted)
+      } catch (cause) {
+        if (!this.#isOpen(toConcordatError(cause))) await this.#edit(async ({ record }) => settle(record, fresh))
+        throw cause
+      }
     }
+    await this.#requests.run(work).finally(() => {
+      this.#waiting.delete(wanted)
+      if (this.#record.deferred || this.#record.change) this.#work()
+    })
   }
 
-  /** Commits a deferred change, once `ready` has succeeded. */
-  async #carryOut(wanted: Wanted, ready?: Promise<void>): Promise<void> {
-    try {
-      await ready
-      await this.#change({ ...wanted, kind: Kind.COMMIT, add: await this.#client.directory.claim(wanted.add) })
-    } catch (cause) {
-      if (!this.#isOpen(toConcordatError(cause))) await this.#edit(async ({ record }) => settle(record, wanted))
-      throw cause
-    }
+  async #makeStoredRemovals(): Promise<void> {
+    const { remove } = wantedBy(this.#record.deferred)
+    if (remove.length > 0) await this.#change({ kind: Kind.COMMIT, remove })
+  }
+
+  async #commit(wanted: Wanted): Promise<void> {
+    const add = await this.#client.directory.claim(wanted.add)
+    if (add.length > 0) await this.#makeStoredRemovals()
+    await this.#change({ ...wanted, kind: Kind.COMMIT, add })
   }
 
   /** Finishes what was begun before, then makes this change. */
@@ -516,8 +545,10 @@ export class Group extends Lacking implements AnyGroup {
       if (!change) return
       await this.#edit(async (draft) => {
         held(draft)
-        draft.record.change = create(ChangeSchema, change)
-        takeOn(draft.record, draft.record.change)
+        const [begun, awaited] = [create(ChangeSchema, change), wantedBy(draft.record.deferred).add]
+        // A removal may have withdrawn an invitation while its KeyPackage was claimed.
+        begun.add = begun.add.filter(({ clientId }) => has(awaited, clientId))
+        draft.record.change = begun
       })
       await this.#pursue()
     }
@@ -533,7 +564,7 @@ export class Group extends Lacking implements AnyGroup {
       const change = await this.#edit(build).catch(async (error: unknown) => {
         if (toConcordatError(error).reason === STATE_UNWRITABLE) throw error
         // What cannot be built must not be in the way of the next change.
-        await this.#edit(async ({ record }) => void delete record.change)
+        await this.#edit(async ({ record }) => refuseCommit(record))
         throw error
       })
       if (!change) return
@@ -559,13 +590,13 @@ export class Group extends Lacking implements AnyGroup {
       }
       if (error.reason === "WENT_BACK") return this.#wentBack(request, BigInt(error.facts.after_void ?? 0))
       // Whether it is in the log nobody knows: it stays.
-      if (this.#isOpen(error)) throw error
+      if (this.#isOpen(error) || (kind === Kind.COMMIT && NO_REFUSALS.includes(error.reason))) throw error
       // Perhaps the log has moved on, and tells more than the refusal.
       if (kind !== Kind.CREATE) await this.#read()
       if (isDeleted(error)) throw error
       const isRefused = await this.#edit(async (draft) => {
         const isSame = draft.record.change !== undefined && isEqual(draft.record.change.request, request)
-        if (isSame) delete draft.record.change
+        if (isSame) refuseCommit(draft.record)
         if (isSame && draft.record.status === Status.JOINING) end(draft, Status.LEFT, this.#client.self)
         return isSame
       })
@@ -634,7 +665,7 @@ export class Group extends Lacking implements AnyGroup {
             continue
           }
           if (next === "remove first") {
-            await this.#carryOut({ add: [], remove: this.#record.deferred?.remove ?? [], update: false })
+            await this.#makeStoredRemovals()
             continue
           }
           if (next === "commit first") {

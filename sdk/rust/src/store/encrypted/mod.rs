@@ -118,6 +118,8 @@ fn open_or_convert(
             Some((mut db, FORMAT)) => {
                 let owner = Owner::of(path, None)?;
                 migration::begin(&mut db)?;
+                // An older version may have converted the state by itself.
+                discard_copy(path);
                 return Ok(Store::with_wal(db, path, LOG)?.owned_by(owner)?.opened_from(path, Some(key)));
             }
             Some((db, older)) => convert(db, path, key, Some(older), report)?,

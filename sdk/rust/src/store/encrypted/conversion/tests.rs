@@ -106,4 +106,8 @@ fn a_copy_is_not_continued_if_the_state_or_the_key_has_changed() {
     assert!(!unfinished.exists(), "it would keep what the plain state deletes");
     fs::write(&unfinished, copy).unwrap();
     assert!(contents(&Store::open_encrypted(&path, KEY).unwrap()) == expected);
+
+    fs::write(beside(&unfinished, LOG), "what an older version's conversion has left").unwrap();
+    drop(Store::open_encrypted(&path, KEY).unwrap());
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
 }
