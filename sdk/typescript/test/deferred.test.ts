@@ -233,3 +233,41 @@ test("a removal that waits behind another call survives a restart, and withdraws
   await group().invite(other.client.id)
   assert.equal(await hasTarget(), false)
 })
+
+test("a removal holds for a member whose addition the client has not read", async (t) => {
+  const { line, toms, id, other, group, restart, hasTarget } = await scene(t)
+  await restart(() => toms.invite(id), losing(/^(Read|Subscribe)/))
+  line.weather = losing(/^Subscribe/)
+  await group().remove(id)
+  line.weather = passing
+  await group().invite(other.client.id)
+  assert.equal(await hasTarget(), false)
+})
+
+test("another member's removal of a person withdraws the invitation of a device that was no member", async (t) => {
+  const { line, toms, id, other, group, meet, hasTarget } = await scene(t)
+  const phone = (await meet("target", {}, ";device=phone")).client.id
+  await group().invite(id)
+  line.weather = losing(/^Claim/)
+  await assert.rejects(group().invite(phone, other.client.id), { isTemporary: true })
+  await toms.sync()
+  await toms.remove(id)
+  await group().sync()
+  line.weather = passing
+  await hasTarget()
+  assert.ok(!toms.members.includes(phone))
+})
+
+test("the refusal of one stored removal discards no other", async (t) => {
+  const { line, toms, id, other, group, isSettled } = await scene(t)
+  await group().invite(id, other.client.id)
+  line.weather = losing(/^Submit/)
+  await assert.rejects(group().remove(id, other.client.id), { isTemporary: true })
+  // Once for the pending commit, and once for both stored removals.
+  let refusals = 2
+  line.weather = (next) => (request) =>
+    request.method.name === "Submit" && refusals-- > 0 ? Promise.reject(new ConnectError("no", Code.InvalidArgument)) : next(request)
+  await until(isSettled, () => "a change is still stored")
+  await agree(group(), toms)
+  assert.equal(toms.members.length, 2)
+})

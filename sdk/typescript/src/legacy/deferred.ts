@@ -61,9 +61,10 @@ export function finishCommit(record: GroupRecord): void {
   delete record.change
 }
 
-/** The pending commit is refused or cannot be built. Its invitations may come from several calls, so their attempts decide about them. */
+/** The pending commit is refused or cannot be built. Invitations, and one removal of several, are taken out by whoever has tried them. */
 export function refuseCommit(record: GroupRecord): void {
-  settle(record, { ...wantedBy(record.change), add: [] })
+  const { remove, update } = wantedBy(record.change)
+  settle(record, { add: [], remove: remove.length === 1 ? remove : [], update })
   delete record.change
 }
 
@@ -83,9 +84,11 @@ function withdraw(record: GroupRecord, isGone: (id: Uint8Array) => boolean): voi
 
 type Members = readonly Pick<MlsMember, "clientId" | "isLeaving">[]
 
-/** An invitation must not undo a later removal or request to leave. Whoever has asked to leave can be invited meanwhile. */
+/** An invitation must not undo a later removal or request to leave, of its client or of that one's person. Whoever has asked to leave can be invited meanwhile. */
 export function withdrawInvitations(record: GroupRecord, before: Members, after: Members): void {
-  const staying = (members: Members) => new Set(members.filter(({ isLeaving }) => !isLeaving).map(({ clientId }) => hex(clientId)))
-  const [stayed, stays] = [staying(before), staying(after)]
-  withdraw(record, (id) => stayed.has(hex(id)) && !stays.has(hex(id)))
+  for (const keyOf of [hex, (id: Uint8Array) => personOf(nameOf(id))]) {
+    const staying = (members: Members) => new Set(members.filter(({ isLeaving }) => !isLeaving).map(({ clientId }) => keyOf(clientId)))
+    const [stayed, stays] = [staying(before), staying(after)]
+    withdraw(record, (id) => stayed.has(keyOf(id)) && !stays.has(keyOf(id)))
+  }
 }

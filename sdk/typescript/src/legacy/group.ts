@@ -529,7 +529,11 @@ export class Group extends Lacking implements AnyGroup {
 
   async #makeStoredRemovals(): Promise<void> {
     const { remove } = wantedBy(this.#record.deferred)
-    if (remove.length > 0) await this.#change({ kind: Kind.COMMIT, remove })
+    if (remove.length === 0) return
+    await this.#change({ kind: Kind.COMMIT, remove }).catch(async (cause) => {
+      if (remove.length === 1 || this.#isOpen(toConcordatError(cause))) throw cause
+      for (const id of remove) await this.#change({ kind: Kind.COMMIT, remove: [id] })
+    })
   }
 
   async #commit(wanted: Wanted): Promise<void> {
@@ -543,6 +547,9 @@ export class Group extends Lacking implements AnyGroup {
     const work = async () => {
       await this.#pursue()
       if (!change) return
+      // Whoever is no member here may have joined since the log was last read.
+      const members = this.#held?.members.map(({ clientId }) => clientId) ?? []
+      if (change.remove?.some((id) => !members.some(covers([id])))) await this.#read()
       await this.#edit(async (draft) => {
         held(draft)
         const [begun, awaited] = [create(ChangeSchema, change), wantedBy(draft.record.deferred).add]
