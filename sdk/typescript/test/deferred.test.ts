@@ -234,14 +234,35 @@ test("a removal that waits behind another call survives a restart, and withdraws
   assert.equal(await hasTarget(), false)
 })
 
-test("a removal holds for a member whose addition the client has not read", async (t) => {
-  const { line, toms, id, other, group, restart, hasTarget } = await scene(t)
-  await restart(() => toms.invite(id), losing(/^(Read|Subscribe)/))
+for (const before of ["a stranger", "a member", "removed by a call whose answer was lost"]) {
+  test(`a removal holds for somebody who was ${before}, and whose new addition the client has not read`, async (t) => {
+    const { line, toms, id, other, group, restart, hasTarget } = await scene(t)
+    if (before !== "a stranger") await group().invite(id)
+    const offline = losing(/^(Read|Subscribe|Submit)/)
+    await restart(async () => {}, offline)
+    if (before.startsWith("removed")) {
+      line.weather = (next) => (request) => (request.method.name === "Submit" ? next(request).then(down) : offline(next)(request))
+      await assert.rejects(group().remove(id), { isTemporary: true })
+      line.weather = offline
+    }
+    await toms.sync()
+    await toms.remove(id)
+    await toms.invite(id)
+    await assert.rejects(group().remove(id), { isTemporary: true })
+    line.weather = losing(/^Subscribe/)
+    await group().invite(other.client.id)
+    assert.equal(await hasTarget(), false)
+  })
+}
+
+test("an unread removal of a person does not withdraw a later invitation of their new device", async (t) => {
+  const { line, toms, id, group, meet, restart } = await scene(t)
+  const phone = (await meet("target", {}, ";device=phone")).client.id
+  await group().invite(id)
+  await restart(() => toms.sync().then(() => toms.remove(id)), losing(/^(Read|Subscribe)/))
   line.weather = losing(/^Subscribe/)
-  await group().remove(id)
-  line.weather = passing
-  await group().invite(other.client.id)
-  assert.equal(await hasTarget(), false)
+  await group().invite(phone)
+  assert.ok(group().members.includes(phone))
 })
 
 test("another member's removal of a person withdraws the invitation of a device that was no member", async (t) => {

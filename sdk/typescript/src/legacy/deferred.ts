@@ -44,6 +44,11 @@ function store(record: GroupRecord, { add, remove, update }: Wanted): void {
 /** Stores a change. Returns the part of it that was not stored before. */
 export function defer(record: GroupRecord, wanted: Wanted): Wanted {
   withdraw(record, covers(wanted.remove))
+  // The pending commit may be in the log already, and then does not make what is asked for now.
+  if (record.change) {
+    const { remove, update } = minus(wantedBy(record.change), wanted)
+    Object.assign(record.change, { remove, update })
+  }
   const old = wantedBy(record.deferred)
   const fresh = minus(wanted, old)
   store(record, { add: [...old.add, ...fresh.add], remove: [...old.remove, ...fresh.remove], update: old.update || fresh.update })

@@ -20,7 +20,7 @@ import type { ChatMessage, KeyChange } from "../events.js"
 import { Backoff, sleep } from "../gateway.js"
 import type { Group as AnyGroup, GroupStatus, SendOptions } from "../group.js"
 import { Lock } from "../lock.js"
-import { peopleAmong } from "../people.js"
+import { peopleAmong, personOf } from "../people.js"
 import {
   applyAll,
   askToLeave,
@@ -510,7 +510,7 @@ export class Group extends Lacking implements AnyGroup {
     this.#waiting.add(wanted)
     const work = async () => {
       // Whoever is a member here may have left, or asked to, since the log was last read. That must not withdraw the invitation.
-      const synced = this.#held?.members.some(({ clientId }) => has(wanted.add, clientId)) ? this.sync() : undefined
+      const synced = wanted.add.some((id) => this.people.includes(personOf(nameOf(id)))) ? this.sync() : undefined
       await synced?.catch(() => {})
       const fresh = await (removal ?? store())
       try {
@@ -547,9 +547,6 @@ export class Group extends Lacking implements AnyGroup {
     const work = async () => {
       await this.#pursue()
       if (!change) return
-      // Whoever is no member here may have joined since the log was last read.
-      const members = this.#held?.members.map(({ clientId }) => clientId) ?? []
-      if (change.remove?.some((id) => !members.some(covers([id])))) await this.#read()
       await this.#edit(async (draft) => {
         held(draft)
         const [begun, awaited] = [create(ChangeSchema, change), wantedBy(draft.record.deferred).add]
@@ -568,6 +565,9 @@ export class Group extends Lacking implements AnyGroup {
     for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
       const { change: wanted } = this.#record
       if (wanted?.kind === Kind.EXTERNAL_COMMIT && wanted.request.length === 0) await this.#buildExternal(wanted.asMember)
+      // Only the end of the log shows that there is nobody to remove.
+      const isAbsent = (id: Uint8Array) => !this.#held?.members.map(({ clientId }) => clientId).some(covers([id]))
+      if (wanted?.request.length === 0 && wanted.remove.some(isAbsent)) await this.#read()
       const change = await this.#edit(build).catch(async (error: unknown) => {
         if (toConcordatError(error).reason === STATE_UNWRITABLE) throw error
         // What cannot be built must not be in the way of the next change.
