@@ -53,7 +53,7 @@ export function checkKeyIsGiven(appKey: Uint8Array | undefined, refusesPlain = f
   if (refusesPlain && !appKey) throw new ConcordatError("MALFORMED", "`requireEncryptedState` needs a `stateKey`")
 }
 
-/** The state in `store` for whoever holds the store. With a key, a plain state is converted, in steps that continue after a crash. */
+/** The state in `store`, for its owner. With a key, a plain state is converted, in steps that continue after a crash. */
 export async function seal(
   store: Store,
   appKey: Uint8Array | undefined,
@@ -107,7 +107,7 @@ async function plainBatches(store: Store, identity: Uint8Array | undefined, hasB
   return Array.from({ length: Math.ceil(all.length / BATCH_RECORDS) }, (_, at) => async () => all.slice(at * BATCH_RECORDS, (at + 1) * BATCH_RECORDS))
 }
 
-/** Whoever opens the state reports an identity that cannot be decoded. */
+/** An identity that cannot be decoded is reported later, when the state is opened. */
 function formatOf(identity: Uint8Array): number {
   try {
     return fromBinary(IdentitySchema, identity).format

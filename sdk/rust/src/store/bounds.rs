@@ -218,7 +218,7 @@ pub(super) fn trim(
 }
 
 /// The oldest `count` messages of a class. Replies and deletions depend on hidden rows, and anybody can send any number of those, so they
-/// are taken from whoever has the most of the oldest `among`, and first those that could never have an effect.
+/// are taken from the sender with the most bytes in the oldest `among` rows, starting with rows that can never have an effect.
 fn least_needed(
     db: &Connection,
     group: &AnyGroupId,

@@ -66,7 +66,7 @@ export function finishCommit(record: GroupRecord): void {
   delete record.change
 }
 
-/** The pending commit is refused or cannot be built. Invitations, and one removal of several, are taken out by whoever has tried them. */
+/** The pending commit is refused or cannot be built. If the cause may be an invitation or one of several removals, the caller decides. */
 export function refuseCommit(record: GroupRecord): void {
   const { remove, update } = wantedBy(record.change)
   settle(record, { add: [], remove: remove.length === 1 ? remove : [], update })
@@ -89,7 +89,7 @@ function withdraw(record: GroupRecord, isGone: (id: Uint8Array) => boolean): voi
 
 type Members = readonly Pick<MlsMember, "clientId" | "isLeaving">[]
 
-/** An invitation must not undo a later removal or request to leave, of its client or of that one's person. Whoever has asked to leave can be invited meanwhile. */
+/** An invitation must not undo a later removal or request to leave, of the same client or person. A leaving member can be invited again. */
 export function withdrawInvitations(record: GroupRecord, before: Members, after: Members): void {
   for (const keyOf of [hex, (id: Uint8Array) => personOf(nameOf(id))]) {
     const staying = (members: Members) => new Set(members.filter(({ isLeaving }) => !isLeaving).map(({ clientId }) => keyOf(clientId)))

@@ -509,7 +509,7 @@ export class Group extends Lacking implements AnyGroup {
     removal?.catch(() => {})
     this.#waiting.add(wanted)
     const work = async () => {
-      // Whoever is a member here may have left, or asked to, since the log was last read. That must not withdraw the invitation.
+      // An unread removal or request to leave is older than this call, and must not withdraw the invitation.
       const synced = wanted.add.some((id) => this.people.includes(personOf(nameOf(id)))) ? this.sync() : undefined
       await synced?.catch(() => {})
       const fresh = await (removal ?? store())
