@@ -16,6 +16,7 @@ fail() {
   exit 1
 }
 is_here() { git cat-file -e "$commit^{commit}" 2>/dev/null; }
+require() { is_here || fail "This clone lacks the commit of the last release, $commit: git fetch --unshallow"; }
 workspace_version() { sed -n 's/^version = "\(.*\)"$/\1/p'; }
 
 check() {
@@ -35,9 +36,9 @@ case ${1:-} in
   version) echo "$version" ;;
   commit) echo "${commit:0:8}" ;;
   upgrades) echo "${commit:0:8}" && sed -n 's/^also_upgrade_from=//p' .config/last-release ;;
-  is-here) is_here ;;
+  is-here) require ;;
   unpack)
-    is_here || fail "This clone lacks the commit of the last release, $commit: git fetch --unshallow"
+    require
     mkdir -p "$2"
     # With the time of the commit, cargo would take the files for older than what it has compiled from others.
     git archive "$commit" | tar -x --touch -C "$2"

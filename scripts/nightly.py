@@ -65,7 +65,8 @@ def target(name: str, minutes: float) -> Check:
 
 CHECKS = [
     target("upgrade-check", 20),
-    target("compatibility", 20),
+    # Without that commit the target skips everything, which must not count as a pass.
+    Check("compatibility", 20, "scripts/last-release.sh is-here && make compatibility"),
     target("demo", 3),
     target("demo-mesh", 3),
     target("demo-regions", 5),

@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -24,6 +25,8 @@ COPIED = [
     "scripts/nightly.py",
     "scripts/run.sh",
     "scripts/vectors.sh",
+    "testing/simulation/bugs/plant.sh",
+    "testing/simulation/bugs/run",
 ]
 
 
@@ -95,6 +98,37 @@ class Checks(unittest.TestCase):
         self.assertEqual([night(CONCORDAT_SEED="77"), night(), night(CONCORDAT_SEED="78")], [(1, True), (1, True), (0, True)])
         (self.root.parent / "mended").touch()
         self.assertEqual(night(), (0, False))
+
+    def test_the_nightly_comparison_fails_without_the_last_release(self) -> None:
+        self.stub("bin/make", "true")
+        self.commit_all()
+        result = self.run_script("scripts/nightly.py", "compatibility", XDG_CACHE_HOME=str(self.root.parent))
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("git fetch --unshallow", result.stdout)
+
+    def test_planted_bugs_are_built_apart_from_the_tree_and_only_after_a_change(self) -> None:
+        for crate in ("group-log", "kit", "sound"):
+            (self.root / f"crates/{crate}/src").mkdir(parents=True)
+            (self.root / f"crates/{crate}/Cargo.toml").write_text(f'[package]\nname = "{crate}"\n')
+            (self.root / f"crates/{crate}/src/lib.rs").write_text("old\n")
+        self.stub("bin/cargo", 'echo "$@"; mkdir -p ../../debug; touch ../../debug/simulate')
+        (self.root / ".gitignore").write_text("/target\n")
+        self.commit_all()
+        patched = self.root / "target/planted/tree/crates/kit/src/lib.rs"
+
+        def build(line: str) -> set[str]:
+            patch = f"--- a/crates/kit/src/lib.rs\n+++ b/crates/kit/src/lib.rs\n@@ -1 +1 @@\n-old\n+{line}\n"
+            (self.root / "testing/simulation/bugs/bug.patch").write_text(patch)
+            result = self.run_script("testing/simulation/bugs/run", "--build")
+            self.assertEqual((result.returncode, patched.read_text()), (0, f"{line}\n"), result.stderr)
+            return set(re.findall(r"profile\.dev\.package\.([a-z-]+)", result.stdout))
+
+        self.assertEqual(build("bug"), {"group-log", "kit"})
+        os.utime(patched, (1, 1))
+        build("bug")
+        self.assertEqual(patched.stat().st_mtime, 1)
+        build("another bug")
+        self.assertGreater(patched.stat().st_mtime, 1)
 
     def test_an_interrupted_gate_fails_and_keeps_the_copy_locked_while_a_step_runs(self) -> None:
         resume = self.root.parent / "resume"
