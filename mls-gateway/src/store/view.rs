@@ -164,11 +164,17 @@ impl GroupRows {
         }
         // What hangs below a branch that has lost can still be uploaded.
         if matches!(kind, Side | Late) {
+            // A commit's parent may be in the same mark, and so not in the store yet.
+            let mut marked: BTreeMap<StateId, Leaves> = BTreeMap::new();
             for body in entry.bodies.iter().filter(|body| body.is_commit()) {
-                if let Some(leaves) = self.leaves(&body.parent)?
-                    && let Some(leaves) = leaves.after(&body.facts, &body.id().as_state())
-                {
-                    batch.put(self.named(BRANCH_LEAVES, &body.id().0), leaves.encode());
+                let state = body.id().as_state();
+                let before = match marked.get(&body.parent) {
+                    Some(leaves) => Some(leaves.clone()),
+                    None => self.leaves(&body.parent)?,
+                };
+                if let Some(leaves) = before.and_then(|before| before.after(&body.facts, &state)) {
+                    batch.put(self.named(BRANCH_LEAVES, &state.0), leaves.encode());
+                    marked.insert(state, leaves);
                 }
             }
         }

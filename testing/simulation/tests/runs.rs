@@ -172,6 +172,11 @@ fn what_a_site_accepts_on_a_voyage_is_read_once_and_in_one_order() {
 }
 
 #[test]
+fn a_member_who_goes_ashore_uploads_the_messages_of_a_lost_branch_in_order() {
+    arrives("ordinary", "2");
+}
+
+#[test]
 fn late_messages_are_sent_again_over_a_line_with_a_long_round_trip() {
     arrives("any", "64171293");
 }
