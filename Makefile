@@ -156,7 +156,7 @@ search: ready ## Search the fork rules (2 million worlds, 100000 random walks of
 	CONCORDAT_WORLDS=$(or $(WORLDS),2000000) CONCORDAT_WALKS=$(or $(WALKS),100000) $(if $(SEED),CONCORDAT_SEED=$(SEED)) \
 		$(CARGO) test --locked --workspace --test forks search -- --nocapture
 	CONCORDAT_MEMBERSHIP_DEPTH=$(or $(DEPTH),4) CONCORDAT_WALKS=$(or $(WALKS),100000) $(if $(SEED),CONCORDAT_SEED=$(SEED)) \
-		$(CARGO) test --locked --workspace --test membership search -- --nocapture
+		$(CARGO) test --locked --workspace --test membership -- search repairs --nocapture
 
 .PHONY: chart
 chart: ready ## Check the Helm chart, its alerts and dashboards, and the Dockerfile; installs the tools for it

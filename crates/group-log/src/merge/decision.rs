@@ -18,6 +18,11 @@ impl Person {
         Person(client.person())
     }
 
+    /// Returns the person that an id in the roles names, if it is valid.
+    pub(super) fn named(id: &[u8]) -> Option<Self> {
+        ClientId::new(id.to_vec()).ok().as_ref().map(Person::of)
+    }
+
     /// Returns the id.
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
@@ -55,6 +60,9 @@ impl Device {
 pub enum Author {
     /// The device whose leaf signed the handshake.
     Device(Device),
+    /// The same, if the handshake sets the first roles. Gateways accept that only from the longest-standing
+    /// member, whom other members cannot identify.
+    Founder(Device),
     /// The signer of an external commit to an open group, which no branch accepts. It can only invite its owner.
     Joiner(Device),
     /// A device that the directory has retired, according to the reporting gateway. That is no register,

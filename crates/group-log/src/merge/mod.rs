@@ -8,12 +8,16 @@
 //! Authority follows the order of the reports, so a branch from an old state has no power that the log has
 //! taken away. What a decision has [`Seen`] only settles conflicts. A gateway without a quorum continues the
 //! fold over its queue, in a [`Provisional`] roster.
+//!
+//! Members then [repair](Roster::repair) the [`Tree`]. A repair is no decision, so the roster does not depend on
+//! when members run. Only a replica that has missed a decision [follows](Roster::follow) its repair.
 
 mod decision;
 mod notice;
 mod provisional;
 mod register;
 mod roster;
+mod tree;
 
 pub use self::{
     decision::{Act, Author, Decision, Device, Person, Seen},
@@ -21,4 +25,5 @@ pub use self::{
     provisional::Provisional,
     register::{MAX_CONCURRENT_WRITES, Register},
     roster::{MAX_EXCLUDED_DEVICES, MAX_OBSOLETE_REGISTERS, Roster},
+    tree::Tree,
 };

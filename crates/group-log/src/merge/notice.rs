@@ -23,7 +23,7 @@ pub enum Notice {
         /// Its act.
         act: Act,
     },
-    /// No admin was left, so this person, the longest-standing member, has become one.
+    /// No admin was left, so this person, the [first](super::Roster::people) member, has become one.
     Heir(Person),
 }
 
@@ -42,7 +42,7 @@ pub enum Refusal {
     /// The author lacks this permission.
     #[error("the author lacks the permission `{}`: ask an admin to make the change", .0.name())]
     Lacks(Right),
-    /// The group has no roles, and the author is not its longest-standing member.
+    /// The group has no roles, and the author is not a [founder](super::Author::Founder).
     #[error("only the longest-standing member can set the first roles: ask that member")]
     NotFirstMember,
     /// A joiner or the directory wants something that only members may do.

@@ -71,17 +71,19 @@ impl Write {
 pub(super) struct Value {
     pub(super) allows: bool,
     writes: Vec<Write>,
+    /// The sequence number of the last decision about the register, even a refused one. 0 if there was none.
+    pub(super) decided: u64,
 }
 
 impl Value {
     /// A value that only a decision which has the log up to `seq` has seen.
     pub(super) fn since(seq: u64, allows: bool) -> Self {
-        Value { allows, writes: vec![Write { entry: None, seq }] }
+        Value { allows, writes: vec![Write { entry: None, seq }], decided: 0 }
     }
 
-    /// Returns the sequence number of the newest write.
+    /// Returns the sequence number of the newest write or decision.
     pub(super) fn seq(&self) -> u64 {
-        self.writes.iter().map(|write| write.seq).max().unwrap_or(0)
+        self.writes.iter().map(|write| write.seq).fold(self.decided, u64::max)
     }
 
     /// Applies a write, and returns the entries whose permissive writes are overridden. That may be the new one.

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Act, Author, Decision, Device, Notice, Person, Refusal, Register,
+    Act, Author, Decision, Device, Notice, Person, Refusal, Register, Tree,
     register::{Value, Write},
+    tree::{first_roles, holders},
 };
 use crate::{
     account::MAX_DEVICES,
-    ids::ClientId,
     limits::MAX_ROSTER_MEMBERS,
-    roles::{MAX_ASSIGNED, Right, Rights, Role, Roles},
+    roles::{MAX_ASSIGNED, Right, Role, Roles},
 };
 
 /// How many devices of one person can be excluded.
@@ -24,24 +24,24 @@ pub struct Roster {
     registers: BTreeMap<Register, Value>,
     /// Writes up to this sequence number may be unknown.
     horizon: u64,
-    /// The members, each with a number that is lower for those who have been in for longer.
+    /// The members, each with their place in [`Roster::people`].
     members: BTreeMap<Person, u64>,
     // These are indexes of the fields above.
-    by_seniority: BTreeMap<u64, Person>,
+    by_place: BTreeMap<u64, Person>,
     excluded: BTreeSet<Device>,
     /// `None` until the group gets roles.
     roles: Option<Roles>,
 }
 
 impl Roster {
-    /// Starts from the group as it is at the sequence number `seq`. `people` begins with the longest-standing
-    /// one. Replicas agree only if they start at the same position.
+    /// Starts from the group as it is at the sequence number `seq`. `people` are in the order of their leaves.
+    /// A replica that starts later than another lacks the decisions that wait for their repair.
     pub fn new(seq: u64, people: impl IntoIterator<Item = Person>, roles: Option<&Roles>) -> Self {
         let mut roster = Roster {
             registers: BTreeMap::new(),
             horizon: seq,
             members: BTreeMap::new(),
-            by_seniority: BTreeMap::new(),
+            by_place: BTreeMap::new(),
             excluded: BTreeSet::new(),
             roles: None,
         };
@@ -50,11 +50,7 @@ impl Roster {
         }
         if let Some(roles) = roles {
             roster.start_roles();
-            let holders = |role| {
-                roles
-                    .holders(role)
-                    .filter_map(|person| Some(Person::of(&ClientId::new(person.to_vec()).ok()?)))
-            };
+            let holders = |role| holders(Some(roles), role).into_iter();
             let admins = holders(Role::Admin).map(|person| (Register::Admin(person), true));
             let bans = holders(Role::Banned).map(|person| (Register::Eligible(person), false));
             let rights = Right::ALL.map(|right| (Register::Right(right), roles.member_rights.has(right)));
@@ -70,9 +66,9 @@ impl Roster {
         self.registers.get(register).map_or(register.default_value(), |value| value.allows)
     }
 
-    /// Returns the members, the longest-standing one first.
+    /// Returns the members in the order of their leaves at the head of the log, and then those who were invited since.
     pub fn people(&self) -> impl Iterator<Item = &Person> {
-        self.by_seniority.values()
+        self.by_place.values()
     }
 
     /// Returns the roles, if the group has any.
@@ -105,14 +101,20 @@ impl Roster {
         for (act, authority) in acts.iter().zip(authority) {
             if let Err(reason) = authority.and_then(|()| self.check_target(act)) {
                 notices.push(Notice::Refused { entry: *entry, act: act.clone(), reason });
+                // A site may have repaired the tree for this act. Whether an act that is too old counts is unknown.
+                for register in act.registers().into_iter().filter(|_| reason != Refusal::TooOld) {
+                    let mut value = self.value(&register);
+                    value.decided = seq;
+                    self.registers.insert(register, value);
+                }
                 continue;
             }
             if act.needs_roles() {
                 self.start_roles();
             }
             for register in act.registers() {
-                let unwritten = || Value::since(0, register.default_value());
-                let mut value = self.registers.get(&register).cloned().unwrap_or_else(unwritten);
+                let mut value = self.value(&register);
+                value.decided = seq;
                 for entry in value.write(Write { entry: Some(*entry), seq }, act.allows(), seen) {
                     notices.push(Notice::Overridden { entry, act: register.allowing_act() });
                 }
@@ -121,6 +123,55 @@ impl Roster {
         }
         notices.extend(self.name_heir(seq).map(Notice::Heir));
         notices
+    }
+
+    /// Folds what a canonical commit does to the tree, after its decision if it has one. Its author had the log up
+    /// to `position`, or states 0 for a change that is not in its own roster.
+    ///
+    /// This changes nothing about a register that was decided after `position`, and a repair changes nothing in a
+    /// replica that has all decisions. Any other replica takes over the result, so that no two repair the tree
+    /// back and forth.
+    pub fn follow(&mut self, position: u64, before: &Tree, after: &Tree) -> Option<Notice> {
+        let acts = self.acts_to_follow(position, before, after);
+        // No commit can take the roles away again, even if their decision was refused.
+        if after.roles.is_some() {
+            self.start_roles();
+        }
+        for act in acts {
+            if self.check_target(&act).is_err() {
+                continue;
+            }
+            for register in act.registers() {
+                if self.allows(&register) != act.allows() {
+                    self.replace(register, position, act.allows());
+                }
+            }
+        }
+        let order: Vec<_> = after.people().into_iter().chain(self.people().cloned()).collect();
+        let mut unplaced = std::mem::take(&mut self.members);
+        self.by_place =
+            (0..).zip(order.into_iter().filter(|person| unplaced.remove(person).is_some())).collect();
+        self.members = self.by_place.iter().map(|(place, person)| (person.clone(), *place)).collect();
+        self.name_heir(position).map(Notice::Heir)
+    }
+
+    /// Returns the acts of a commit that depend on nothing which was decided after `position`.
+    fn acts_to_follow(&self, position: u64, before: &Tree, after: &Tree) -> Vec<Act> {
+        let is_current = |register: &Register| self.value(register).decided <= position;
+        let (mut acts, stale): (Vec<_>, Vec<_>) =
+            before.acts_to(after).into_iter().partition(|act| act.registers().iter().all(is_current));
+        let is_undisputed =
+            |device: &&Device| self.admits(device) && is_current(&Register::Device((*device).clone()));
+        let undisputed: BTreeSet<_> =
+            before.devices.iter().filter(is_undisputed).map(Device::person).collect();
+        let may_name_heir = stale.iter().any(|act| matches!(act, Act::Demote(_) | Act::Remove(_)));
+        acts.retain(|act| match act {
+            // A member whose leaves go only because their devices are excluded is missing from then on, not removed.
+            Act::Remove(person) => undisputed.contains(person),
+            Act::Promote(_) => !may_name_heir,
+            _ => true,
+        });
+        acts
     }
 
     /// Folds a `Stable` mark for the log up to `stable`: forgets the oldest registers that no longer make a
@@ -155,7 +206,7 @@ impl Roster {
     /// Checks whether the roster permits the act to its author.
     pub fn check_authority(&self, author: &Author, act: &Act) -> Result<(), Refusal> {
         let device = match (author, act) {
-            (Author::Device(device), _) => device,
+            (Author::Device(device) | Author::Founder(device), _) => device,
             (Author::Joiner(device), Act::Invite(person)) if person == device.person() => device,
             (Author::Directory, Act::Remove(_)) => return Ok(()),
             (Author::Retired(_), _) => return Err(Refusal::DeviceIsOut),
@@ -175,7 +226,7 @@ impl Roster {
             Act::Invite(_) | Act::Admit(_) => Right::Add,
             Act::Remove(person) => removal_of(person),
             Act::Exclude(device) => removal_of(device.person()),
-            _ if self.roles.is_none() && self.people().next() != Some(own) => {
+            _ if self.roles.is_none() && !matches!(author, Author::Founder(_)) => {
                 return Err(Refusal::NotFirstMember);
             }
             _ => Right::GiveRoles,
@@ -224,18 +275,25 @@ impl Roster {
     }
 
     fn start_roles(&mut self) {
-        self.roles.get_or_insert_with(|| {
-            let mut roles = Roles::default();
-            roles.member_rights = Rights::EVERYBODY;
-            roles
-        });
+        self.roles.get_or_insert_with(first_roles);
     }
 
     fn name_heir(&mut self, seq: u64) -> Option<Person> {
         let lacks_admin = self.roles.as_ref()?.holders(Role::Admin).next().is_none();
         let heir = self.people().next().filter(|_| lacks_admin)?.clone();
-        self.set(Register::Admin(heir.clone()), Value::since(seq, true));
+        self.replace(Register::Admin(heir.clone()), seq, true);
         Some(heir)
+    }
+
+    fn value(&self, register: &Register) -> Value {
+        self.registers.get(register).cloned().unwrap_or_else(|| Value::since(0, register.default_value()))
+    }
+
+    /// Changes a value without a decision.
+    fn replace(&mut self, register: Register, seq: u64, allows: bool) {
+        let mut value = Value::since(seq, allows);
+        value.decided = self.value(&register).decided;
+        self.set(register, value);
     }
 
     /// Stores a value, and updates what follows from it.
@@ -243,13 +301,13 @@ impl Roster {
         match (&register, &mut self.roles) {
             (Register::Member(person), _) => match (self.members.get(person).copied(), value.allows) {
                 (None, true) => {
-                    let place = self.by_seniority.last_key_value().map_or(0, |(last, _)| last + 1);
+                    let place = self.by_place.last_key_value().map_or(0, |(last, _)| last + 1);
                     self.members.insert(person.clone(), place);
-                    self.by_seniority.insert(place, person.clone());
+                    self.by_place.insert(place, person.clone());
                 }
                 (Some(place), false) => {
                     self.members.remove(person);
-                    self.by_seniority.remove(&place);
+                    self.by_place.remove(&place);
                 }
                 _ => {}
             },

@@ -60,7 +60,9 @@ fn of_everybody(register: fn(Person) -> Register) -> impl Iterator<Item = Regist
 fn depends_on_everybody(made: &Made) -> bool {
     let Some(roles) = made.before.roster().roles() else { return made.after.roster().roles().is_some() };
     made.decision.acts.iter().any(|act| match (act, &made.decision.author) {
-        (Act::Remove(who) | Act::Ban(who) | Act::Demote(who), Author::Device(own)) if who == own.person() => {
+        (Act::Remove(who) | Act::Ban(who) | Act::Demote(who), Author::Device(own) | Author::Founder(own))
+            if who == own.person() =>
+        {
             true
         }
         (Act::Remove(_), Author::Directory) => true,
@@ -74,7 +76,7 @@ fn depends_on_everybody(made: &Made) -> bool {
 
 fn reads(made: &Made) -> BTreeSet<Register> {
     let mut reads = BTreeSet::new();
-    if let Author::Device(own) | Author::Joiner(own) = &made.decision.author {
+    if let Author::Device(own) | Author::Founder(own) | Author::Joiner(own) = &made.decision.author {
         let person = own.person();
         reads.extend([
             Register::Member(person.clone()),

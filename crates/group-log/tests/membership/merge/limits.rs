@@ -23,7 +23,7 @@ fn stranger(number: usize) -> Person {
 }
 
 fn by_ann(number: usize, act: Act, seen: Seen) -> Decision {
-    Decision { entry: entry(number), author: Author::Device(device("ann")), acts: [act].into(), seen }
+    Decision { entry: entry(number), author: Author::Founder(device("ann")), acts: [act].into(), seen }
 }
 
 impl Group {

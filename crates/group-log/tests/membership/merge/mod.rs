@@ -3,6 +3,7 @@
 mod invariants;
 mod limits;
 mod reference;
+mod repairs;
 mod search;
 mod stories;
 mod world;

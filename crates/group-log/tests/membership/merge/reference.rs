@@ -58,7 +58,7 @@ impl Reference {
         let device = match author {
             Author::Directory => return matches!(act, Act::Remove(_)),
             Author::Retired(_) => return false,
-            Author::Device(device) | Author::Joiner(device) => device,
+            Author::Device(device) | Author::Founder(device) | Author::Joiner(device) => device,
         };
         let own = device.person();
         let has = |right| !self.has_roles || self.is_admin(own) || self.allows(&Register::Right(right));
@@ -74,7 +74,7 @@ impl Reference {
                 Act::Admit(other) => is_in && (other.person() == own || has(Right::Add)),
                 Act::Invite(_) => is_in && has(Right::Add),
                 _ if self.has_roles => is_in && has(Right::GiveRoles),
-                _ => self.members.first() == Some(own),
+                _ => is_in && matches!(author, Author::Founder(_)),
             }
     }
 

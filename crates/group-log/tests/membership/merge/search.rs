@@ -10,7 +10,7 @@ use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed
 
 use super::{
     invariants::{self, Violation},
-    world::{Move, Omission, PEOPLE, SITES, World, device, person},
+    world::{Move, Omission, PEOPLE, SITES, World, author, device, person},
 };
 
 type Call = (Author, Vec<Act>);
@@ -105,7 +105,7 @@ fn acts_on(name: &'static str) -> [Act; 6] {
     [Act::Invite, Act::Remove, Act::Promote, Act::Demote, Act::Ban, Act::Unban].map(|act| act(person(name)))
 }
 
-fn all_acts() -> Vec<Act> {
+pub fn all_acts() -> Vec<Act> {
     let on_devices =
         PEOPLE.into_iter().flat_map(|name| [Act::Exclude(device(name)), Act::Admit(device(name))]);
     let rights = [Right::Add, Right::Remove, Right::GiveRoles].into_iter();
@@ -114,7 +114,7 @@ fn all_acts() -> Vec<Act> {
 }
 
 fn all_authors() -> Vec<Author> {
-    let members = PEOPLE.map(|name| Author::Device(device(name)));
+    let members = PEOPLE.map(author);
     members
         .into_iter()
         .chain([Author::Directory, Author::Joiner(device("dee")), Author::Retired(device("ann"))])
@@ -152,7 +152,7 @@ fn calls_about_power() -> Vec<Call> {
     others.into_iter().chain([handover]).collect()
 }
 
-fn from_env(name: &str, default: usize) -> usize {
+pub fn from_env(name: &str, default: usize) -> usize {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
@@ -215,7 +215,7 @@ fn any_move() -> impl Strategy<Value = Move> {
     ]
 }
 
-fn walks() -> ProptestConfig {
+pub fn walks() -> ProptestConfig {
     let seed = from_env("CONCORDAT_SEED", 1) as u64;
     println!("replay with CONCORDAT_SEED={seed}");
     // They are shorter than the walks of the fork rules, which the variable counts.

@@ -29,6 +29,11 @@ pub fn device(name: &'static str) -> Device {
     Device::new(ClientId::new(name).unwrap(), 0)
 }
 
+/// Ann has been a member for longest.
+pub fn author(name: &'static str) -> Author {
+    if name == "ann" { Author::Founder(device(name)) } else { Author::Device(device(name)) }
+}
+
 pub fn entry(decision: usize) -> EntryId {
     let mut id = [0; 32];
     id[..8].copy_from_slice(&(decision as u64).to_le_bytes());
@@ -73,26 +78,29 @@ pub enum Move {
     Close(usize),
 }
 
+fn label(variant: impl fmt::Debug, of: &Person) -> String {
+    let variant = format!("{variant:?}");
+    format!("{}({})", variant.split('(').next().unwrap(), of.as_bytes().escape_ascii())
+}
+
 /// The derived form would hide the names.
+pub fn describe(act: &Act) -> String {
+    match &act.registers()[0] {
+        Register::Member(person) | Register::Admin(person) | Register::Eligible(person) => label(act, person),
+        Register::Device(device) => label(act, device.person()),
+        Register::Right(_) => format!("{act:?}"),
+    }
+}
+
 impl fmt::Debug for Move {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fn label(variant: impl fmt::Debug, of: &Person) -> String {
-            let variant = format!("{variant:?}");
-            format!("{}({})", variant.split('(').next().unwrap(), of.as_bytes().escape_ascii())
-        }
-        let describe = |act: &Act| match &act.registers()[0] {
-            Register::Member(person) | Register::Admin(person) | Register::Eligible(person) => {
-                label(act, person)
-            }
-            Register::Device(device) => label(act, device.person()),
-            Register::Right(_) => format!("{act:?}"),
-        };
         match self {
             Move::Decide(site, author, acts) => {
                 let author = match author {
-                    Author::Device(device) | Author::Joiner(device) | Author::Retired(device) => {
-                        label(author, device.person())
-                    }
+                    Author::Device(device)
+                    | Author::Founder(device)
+                    | Author::Joiner(device)
+                    | Author::Retired(device) => label(author, device.person()),
                     Author::Directory => format!("{author:?}"),
                 };
                 write!(f, "at {site:?} {author}: {}", acts.iter().map(describe).collect::<Vec<_>>().join(" "))
