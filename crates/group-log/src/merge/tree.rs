@@ -92,7 +92,7 @@ impl Roster {
         self.people().filter(|person| !present.contains(person)).collect()
     }
 
-    /// Returns the state that one commit can make of `tree`, with those of the `available` devices that the roster admits.
+    /// Returns `tree` after one repair commit, which adds the `available` devices that the roster admits.
     ///
     /// The result equals the roster if a device of each [missing](Roster::missing) person is available. New devices
     /// are listed last, whichever leaves they get.
