@@ -177,6 +177,11 @@ fn a_member_who_goes_ashore_uploads_the_messages_of_a_lost_branch_in_order() {
 }
 
 #[test]
+fn a_site_accepts_a_message_at_once_while_its_sender_commits_over_a_silent_uplink() {
+    arrives("ordinary", "19");
+}
+
+#[test]
 fn late_messages_are_sent_again_over_a_line_with_a_long_round_trip() {
     arrives("any", "64171293");
 }

@@ -75,6 +75,11 @@ impl<'a> Budget<'a> {
         if self.steps > most { Err(self.contention()) } else { Ok(()) }
     }
 
+    /// The step only found that another run is at work.
+    pub(super) fn refund_step(&mut self) {
+        self.steps -= 1;
+    }
+
     fn spend_attempt(&mut self) -> Result<(), Error> {
         (self.attempts, self.steps) = (self.attempts + 1, 0);
         // The gateway responds, so the patience starts again.

@@ -76,6 +76,8 @@ pub(crate) struct Situation {
     pub(crate) standing: Standing,
     pub(crate) log: Log,
     pub(crate) has_pending: bool,
+    /// Another run has submitted a commit, and waits for the response.
+    pub(crate) is_submitting: bool,
     /// Removals that the cluster enforces.
     pub(crate) owed: Removals,
     /// Removals that came too late for that.
@@ -103,6 +105,8 @@ pub(crate) enum Step {
     Resync,
     /// Submits the pending commit.
     Submit,
+    /// Waits for the response to the commit that another run has submitted.
+    AwaitResponse,
     /// Claims KeyPackages for these invitations.
     Prepare(Vec<Key>),
     /// Builds one commit for these intents.
@@ -133,7 +137,11 @@ pub(crate) enum Blocked {
 
 /// The next step towards `goal`.
 pub(crate) fn next_step(at: &Situation, queue: &Queue, goal: Goal) -> Step {
-    if let Some(discard) = queue.open().find(|row| row.action == Action::Discard) {
+    let discard = queue.open().find(|row| row.action == Action::Discard);
+    if at.is_submitting && (discard.is_some() || at.standing != Standing::Member) {
+        return Step::AwaitResponse;
+    }
+    if let Some(discard) = discard {
         let is_in_doubt =
             at.has_pending && (discard.state != State::Queued || at.standing == Standing::Member);
         return if is_in_doubt { Step::Submit } else { Step::Perform(discard.key()) };
@@ -166,6 +174,7 @@ pub(crate) fn next_step(at: &Situation, queue: &Queue, goal: Goal) -> Step {
         _ => true,
     };
     match step {
+        _ if at.is_submitting && excludes_pending => Step::AwaitResponse,
         _ if at.has_pending && excludes_pending => Step::Submit,
         _ if at.log < needed => Step::Read,
         step => step,

@@ -125,6 +125,7 @@ impl World {
             standing: Standing::Member,
             log: Log::Fresh,
             has_pending: self.pending.is_some(),
+            is_submitting: false,
             owed: Removals::None,
             late: Removals::None,
             revoked: RevokedMembers::Absent,
@@ -208,7 +209,13 @@ impl World {
     /// Returns whether the client has nothing left to do.
     fn work(&mut self, fate: Fate) -> Result<bool, String> {
         for _ in 0..32 {
-            match next_step(&self.situation(), &self.queue, Goal::Everything) {
+            let step = next_step(&self.situation(), &self.queue, Goal::Everything);
+            let submitting = Situation { is_submitting: true, ..self.situation() };
+            let meanwhile = next_step(&submitting, &self.queue, Goal::Everything);
+            if meanwhile != if step == Step::Send { Step::Send } else { Step::AwaitResponse } {
+                return Err(format!("{step:?} becomes {meanwhile:?} while another run submits a commit"));
+            }
+            match step {
                 Step::Done => return Ok(true),
                 Step::Prepare(_) if self.is_directory_down => return Ok(false),
                 Step::Prepare(keys) => {

@@ -49,8 +49,6 @@ pub(super) struct Record {
     pub is_named: bool,
     /// Until when each gateway may be out of its clients' reach.
     disturbed: BTreeMap<u64, Duration>,
-    /// Members who are making a commit, and until when a site may try to bring that to the cluster.
-    pub committing: BTreeMap<usize, Duration>,
     /// Each time that a site's connections may have been broken: the site, and what was on its line just before and may be repeated.
     pub interruptions: Vec<(usize, Traffic)>,
     /// What each line had carried at the departure.
@@ -146,7 +144,6 @@ impl Voyage {
         is_owed
             || record.removers.iter().any(is_removing)
             || record.disturbed.get(&gateway).is_some_and(|until| self.calendar.now() < *until)
-            || record.committing.get(&member).is_some_and(|until| self.calendar.now() < *until)
             // It may have come with a newer state than the site has.
             || record.moved.contains(&member)
             || (self.plan.kind.evicts() && is_back)

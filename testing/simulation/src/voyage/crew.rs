@@ -26,8 +26,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const BODY_BYTES: usize = 600;
 /// A site accepts a message within this time.
 pub(super) const ACCEPTED_WITHIN: Duration = Duration::from_secs(1);
-/// A site puts a commit on a branch if the cluster has not answered in this time.
-const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) struct Member {
     state: Mutex<State>,
@@ -232,9 +230,6 @@ impl Voyage {
                 sleep(LOOK_EVERY).await;
                 continue;
             };
-            if !matches!(act, Act::Rename) {
-                self.record.lock().committing.insert(index, self.calendar.now() + COMMITTED_WITHIN);
-            }
             let done = match act {
                 Act::Remove(other) => self.remove(index, client, other).await,
                 Act::Rename => {
@@ -244,7 +239,6 @@ impl Voyage {
                 }
                 _ => client.update(&self.group).await.map(drop),
             };
-            self.record.lock().committing.remove(&index);
             tracing::info!(?done, "{}: {act:?}", NAMES[index]);
         }
     }

@@ -24,6 +24,8 @@ enum Step {
     Invite(&'static str),
     Remove(&'static str),
     Update,
+    /// Sends this text while the commit of a key update is on its way.
+    UpdateAndSend(String),
     Sync,
     Join,
     Leave,
@@ -36,7 +38,8 @@ fn draw(rng: &Randomness, text: String) -> Step {
         0..30 => Step::Send(text),
         30..48 => Step::Invite(somebody),
         48..56 => Step::Remove(somebody),
-        56..72 => Step::Update,
+        56..64 => Step::Update,
+        64..72 => Step::UpdateAndSend(text),
         72..80 => Step::Sync,
         80..94 => Step::Join,
         94..97 => Step::Leave,
@@ -50,6 +53,10 @@ async fn act(client: &Client, group: &GroupId, step: Step) -> Result<(), Error> 
         Step::Invite(name) => client.invite(group, &[id(name)]).await.map(drop),
         Step::Remove(name) => client.remove(group, &[id(name)]).await.map(drop),
         Step::Update => client.update(group).await.map(drop),
+        Step::UpdateAndSend(text) => {
+            let (updated, sent) = tokio::join!(client.update(group), client.send(group, text));
+            updated.and(sent).map(drop)
+        }
         Step::Sync => client.sync(group).await.map(drop),
         Step::Join => client.join_waiting(QUIET).await.map(drop),
         Step::Leave => client.leave(group).await,

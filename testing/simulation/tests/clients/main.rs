@@ -23,6 +23,7 @@ mod people;
 mod regions;
 mod reinvitations;
 mod running;
+mod slow_commits;
 mod splits;
 mod support;
 mod timeline_model;

@@ -13,6 +13,7 @@ use concordat_proto::{
 };
 use futures::StreamExt;
 use group_log::{ClientId, GroupId, StateId};
+use tokio::sync::OwnedMutexGuard;
 
 use super::{
     GroupDriver,
@@ -81,7 +82,11 @@ impl GroupDriver<'_> {
 
     /// The step that submits the pending commit once. The task that follows the log may see the outcome
     /// first.
-    pub(super) async fn submit_pending(&self, run: &mut Run) -> Result<Flow, Error> {
+    pub(super) async fn submit_pending(
+        &self,
+        run: &mut Run,
+        guard: &mut Option<OwnedMutexGuard<()>>,
+    ) -> Result<Flow, Error> {
         let record = self.record()?;
         let Some(pending) = &record.pending else { return Ok(Flow::Next) };
         let state = pending.state_id();
@@ -104,7 +109,7 @@ impl GroupDriver<'_> {
             self.transport().create_group(request).await.map(Outcome::Accepted)
         } else {
             let request = SubmitRequest { after_void: record.after_void, ..wire::submit_pending(pending) };
-            self.transport().submit_commit(request).await
+            self.state().await_response(guard, self.transport().submit_commit(request)).await
         };
         match answer {
             Ok(outcome) => {

@@ -1,8 +1,8 @@
 //! The loop that does a group's work: it asks [`next_step`], takes that step, and repeats.
 //!
 //! Steps run under the group's lock and try each call once. Only the loop retries, from one [`Budget`]. It
-//! never holds the lock while it pauses, uploads or claims KeyPackages, so blocked work delays no other work. No step
-//! starts the loop.
+//! never holds the lock while it pauses, uploads, claims KeyPackages or waits for the response to a commit, so blocked
+//! work delays no other work. No step starts the loop.
 
 use std::{sync::Arc, time::Duration};
 
@@ -82,6 +82,8 @@ pub(super) enum Flow {
     Turn(Duration, CallError),
     /// Waits until this time, or until the group changes.
     Sleep(Instant),
+    /// Waits until the group changes, which the response to another run's commit does too.
+    Wait,
 }
 
 /// A step, after the part that must run in the transaction that chose it.
@@ -164,6 +166,10 @@ impl GroupDriver<'_> {
                     budget.renew();
                     _ = timeout_at(until, changed).await;
                 }
+                Ok(Flow::Wait) => {
+                    budget.refund_step();
+                    changed.await;
+                }
                 Err(Error::Call(error)) if error.is_temporary() && !is_full(&error) => {
                     budget.pause_after_failure(error).await?;
                     (run.log, run.is_revocation_unanswered) = (run.log.min(Log::Unknown), false);
@@ -192,7 +198,8 @@ impl GroupDriver<'_> {
             Ok(Planned::Discard) => self.discard().await,
             Ok(Planned::Other(Step::Read)) => self.read_to_end(run).await,
             Ok(Planned::Other(Step::Resync)) => self.resync(run).await,
-            Ok(Planned::Other(Step::Submit)) => self.submit_pending(run).await,
+            Ok(Planned::Other(Step::Submit)) => self.submit_pending(run, guard).await,
+            Ok(Planned::Other(Step::AwaitResponse)) => Ok(Flow::Wait),
             Ok(Planned::Other(Step::RemoveOwed)) => self.remove_owed(run).await,
             Ok(Planned::Other(Step::RemoveRevoked)) => self.remove_revoked(run).await,
             Ok(Planned::Other(Step::Prepare(keys))) => {
@@ -254,6 +261,7 @@ impl GroupDriver<'_> {
             standing,
             log: if self.is_unchecked() { Log::Stale } else { run.log },
             has_pending: record.pending.is_some(),
+            is_submitting: self.state().is_submitting(),
             owed,
             late,
             revoked: match work {

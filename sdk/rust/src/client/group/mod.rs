@@ -48,7 +48,7 @@ use group_log::GroupId;
 use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
 use rusqlite::Connection;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedMutexGuard};
 
 use self::revoked::Knowledge;
 use super::{Context, Scope, Update, UpdateEvent, lock};
@@ -113,6 +113,8 @@ impl Groups {
 struct GroupState {
     /// Held for each step.
     lock: Arc<tokio::sync::Mutex<()>>,
+    /// A step has released the lock while it waits for the response to a commit. Only messages are sent meanwhile.
+    is_submitting: AtomicBool,
     /// Held instead while KeyPackages are claimed, so that two runs do not claim two for one invitation.
     claiming: tokio::sync::Mutex<()>,
     /// There may be new work.
@@ -121,6 +123,48 @@ struct GroupState {
     /// The group was read from the file, which may be an old copy. The log is read before anything is
     /// encrypted.
     is_unchecked: AtomicBool,
+}
+
+impl GroupState {
+    fn is_submitting(&self) -> bool {
+        self.is_submitting.load(Relaxed)
+    }
+
+    /// Takes the lock at a moment when no commit waits for its response, as replacing the group's state requires.
+    async fn lock_between_commits(&self) -> OwnedMutexGuard<()> {
+        loop {
+            let guard = Arc::clone(&self.lock).lock_owned().await;
+            let changed = self.changed.notified();
+            if !self.is_submitting() {
+                return guard;
+            }
+            drop(guard);
+            changed.await;
+        }
+    }
+
+    /// Releases the lock until a commit has its response. That can take seconds at a site which has just lost its uplink, and the site
+    /// accepts messages at once.
+    async fn await_response<T>(
+        &self,
+        guard: &mut Option<OwnedMutexGuard<()>>,
+        call: impl Future<Output = T>,
+    ) -> T {
+        // The caller may be cancelled.
+        struct Submitting<'a>(&'a GroupState);
+        impl Drop for Submitting<'_> {
+            fn drop(&mut self) {
+                self.0.is_submitting.store(false, Relaxed);
+                self.0.changed.notify_waiters();
+            }
+        }
+        self.is_submitting.store(true, Relaxed);
+        let _submitting = Submitting(self);
+        *guard = None;
+        let response = call.await;
+        *guard = Some(Arc::clone(&self.lock).lock_owned().await);
+        response
+    }
 }
 
 /// Reads, changes and follows one group.

@@ -95,7 +95,7 @@ impl GroupDriver<'_> {
                 named.any(|id| common::seats(mls, id).iter().any(|seat| !seat.leaving))
             };
             if !run.has_asked_for_invitees && self.look(stays)? {
-                let _guard = state.lock.lock().await;
+                let _guard = state.lock_between_commits().await;
                 let flow = self.remove_revoked(run).await?;
                 run.has_asked_for_invitees =
                     run.is_revocation_unanswered || self.revoked_members() != RevokedMembers::Present;

@@ -4,7 +4,7 @@
 //! restored from a copy, cannot process a commit, or has read further than a restored cluster. Its outbox is
 //! kept, and encrypted again in the new state.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use concordat_proto::{
     convert::{LOST_JOIN, LOST_WITHDRAWN},
@@ -230,7 +230,7 @@ impl GroupDriver<'_> {
         reason: ExternalJoinReason,
         inviter: Option<MemberId>,
     ) -> Result<(), Error> {
-        let guard = Arc::clone(&self.state().lock).lock_owned().await;
+        let guard = self.state().lock_between_commits().await;
         if self.record().is_ok_and(|record| record.status == Status::Active) {
             match self.catch_up(0).await {
                 // The missing entries cannot be read first.
@@ -250,7 +250,7 @@ impl GroupDriver<'_> {
     /// Joins a group of this client's person, as an invitation if they have not answered `inviter` yet.
     /// Returns false if this device has joined meanwhile.
     pub(crate) async fn join_own_group(&self, inviter: Option<MemberId>) -> Result<bool, Error> {
-        let guard = Arc::clone(&self.state().lock).lock_owned().await;
+        let guard = self.state().lock_between_commits().await;
         if self.record().is_ok_and(|record| !matches!(record.status, Status::Left(_))) {
             return Ok(false);
         }

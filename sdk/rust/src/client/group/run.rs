@@ -13,6 +13,7 @@ use crate::{
     intents::{Goal, RevokedMembers},
     limits::{LOST_BRANCH_WAIT, PROPOSAL_COMMIT_DELAY, WAY_BACK_INTERVAL},
     runtime::{Instant, sleep, timeout_at},
+    store::OutboxItem,
 };
 
 impl GroupDriver<'_> {
@@ -149,18 +150,28 @@ impl GroupDriver<'_> {
         self.report(EventKind::ModeChanged { mode });
     }
 
-    /// An upload can hold the loop for minutes. A member who leaves or is revoked meanwhile is removed by a second run.
+    /// What a second run has to do while the first one waits. During an upload, which can take minutes, it removes a member who leaves or
+    /// is revoked. While a commit waits for its response, it sends messages.
+    fn goal_meanwhile(&self) -> Result<Option<Goal>, Error> {
+        if self.client.is_uploading(&self.group.into())
+            && (self.revoked_members() == RevokedMembers::Present || self.record()?.proposals_pending)
+        {
+            return Ok(Some(Goal::Everything));
+        }
+        let sends = self.state().is_submitting()
+            && self.with(|work| Ok(work.outbox.iter().any(OutboxItem::is_said)))?;
+        Ok(sends.then_some(Goal::Messages(None)))
+    }
+
     async fn drive_everything(&self) -> Result<(), Error> {
         let state = self.state();
-        let removing = async {
+        let meanwhile = async {
             loop {
                 let changed = state.changed.notified();
-                if self.client.is_uploading(&self.group.into())
-                    && (self.revoked_members() == RevokedMembers::Present || self.record()?.proposals_pending)
-                {
-                    let mut run = self.new_run(Goal::Everything)?;
+                if let Some(goal) = self.goal_meanwhile()? {
+                    let mut run = self.new_run(goal)?;
                     run.is_beside_upload = true;
-                    // After a failure, the first run does it before it sends the post.
+                    // After a failure, the first run does it.
                     _ = Box::pin(self.drive_from(run, None)).await;
                 }
                 changed.await;
@@ -169,7 +180,7 @@ impl GroupDriver<'_> {
         tokio::select! {
             biased;
             driven = self.drive(Goal::Everything) => driven,
-            failed = removing => failed,
+            failed = meanwhile => failed,
         }
     }
 

@@ -48,8 +48,7 @@ impl GroupDriver<'_> {
             return Ok(false);
         }
         let accepted = {
-            let state = self.state();
-            let _guard = state.lock.lock().await;
+            let _guard = self.state().lock_between_commits().await;
             self.accept(welcome.clone()).await
         };
         match accepted {

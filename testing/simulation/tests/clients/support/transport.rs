@@ -87,6 +87,8 @@ pub(crate) struct Faults {
     pub(crate) far: Far,
     /// How long `ChangeListen` takes.
     pub(crate) change_delay: Duration,
+    /// How long a commit takes to reach the gateway, and its response to come back.
+    pub(crate) commit_delays: (Duration, Duration),
 }
 
 /// The calls that fail with `NO_QUORUM`.
@@ -403,7 +405,12 @@ impl Transport for FaultyTransport {
     }
 
     fn submit_commit(&self, request: pb::SubmitRequest) -> Call<'_, Outcome> {
-        self.submission(&request, self.gateway().submit_commit(request.clone()))
+        let call = self.submission(&request, self.gateway().submit_commit(request.clone()));
+        let (there, back) = self.faults().commit_delays;
+        if (there + back).is_zero() {
+            return call;
+        }
+        sleep(there).then(|()| call).then(move |outcome| sleep(back).map(|()| outcome)).boxed()
     }
 
     fn read_entries(&self, request: pb::ReadEntriesRequest) -> Call<'_, pb::ReadEntriesResponse> {
