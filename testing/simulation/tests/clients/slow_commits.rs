@@ -1,11 +1,15 @@
 //! What a client does while its commit waits for a response.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use mls_client::{Change, GroupKind, NewGroup, Status};
+use mls_client::{
+    Change, Client, GroupKind, NewGroup, Security, Status,
+    app::{App, Delivery, NewFile, Settings},
+    dimls::remote::Remote,
+};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::{assert_agreement, gather, id, impatient, simulate, texts, until};
+use crate::support::{QUIET, assert_agreement, gather, id, impatient, simulate, texts, until};
 
 const KINDS: [GroupKind; 2] = [GroupKind::Mls, GroupKind::Demls];
 const SLOW: Duration = Duration::from_secs(5);
@@ -52,7 +56,10 @@ fn a_message_does_not_wait_for_its_senders_key_update() {
 fn a_queued_message_does_not_wait_for_a_commit_that_the_background_task_submits() {
     simulate(async |service| {
         let all = ["ann", "bob"].map(|name| service.open(name, 0, impatient()));
-        let [ann, bob] = &all;
+        let ([ann, bob], ground) = (&all, service.world.ground());
+        let network = Arc::clone(ground.caller.network());
+        let remote = Remote::over(network, &ground.gateways[0], ann.id(), &Security::default()).unwrap();
+        let app = App::new(Client::clone(ann), remote, Settings::default()).unwrap();
         for kind in KINDS {
             let group = &gather(&all, NewGroup { kind, ..NewGroup::default() }).await;
             let epoch = ann.group(group).unwrap().epoch;
@@ -66,6 +73,10 @@ fn a_queued_message_does_not_wait_for_a_commit_that_the_background_task_submits(
             sleep(MOMENT).await;
             assert_eq!(bob.sync(group).await.unwrap().epoch, epoch);
             assert_eq!(texts(bob, group), ["queued"]);
+            let posts = app.handle(group.into());
+            let with_file = posts.post_files("", vec![NewFile::new("file", "", "")]).await.unwrap();
+            sleep(MOMENT).await;
+            assert_eq!(posts.item(&with_file).unwrap().unwrap().delivery, Delivery::Sent);
             until("the commit is accepted", || ann.group(group).unwrap().epoch == epoch + 1).await;
             running.stop().await;
             ann.transport.faults().commit_delays = Default::default();
@@ -94,6 +105,36 @@ fn a_message_waits_for_its_senders_removal_and_invitation() {
             }
             assert!(matches!(mal.sync(group).await.unwrap().status, Status::Left(_)));
             assert!(texts(mal, group).is_empty());
+        }
+    });
+}
+
+#[test]
+fn a_queued_message_reaches_everybody_who_was_invited_before_it() {
+    simulate(async |service| {
+        let ann = service.open("ann", 0, impatient());
+        let invitees = ["yan", "zoe"].map(|name| service.client(name));
+        for invitee in &invitees {
+            invitee.publish_key_packages().await.unwrap();
+        }
+        for (kind, delays) in KINDS.into_iter().flat_map(|kind| DELAYS.map(|delays| (kind, delays))) {
+            let group = &ann.create_group(NewGroup { kind, ..NewGroup::default() }).await.unwrap();
+            ann.transport.faults().is_offline = true;
+            for invitee in &invitees {
+                ann.invite(group, &[invitee.id().clone()]).await.unwrap_err();
+            }
+            ann.queue(group, "welcome".into(), false).unwrap();
+            ann.transport.faults().is_offline = false;
+            ann.transport.faults().commit_delays = delays;
+            let running = ann.start();
+            sleep(3 * SLOW).await;
+            for invitee in &invitees {
+                invitee.join_waiting(QUIET).await.unwrap();
+                invitee.sync(group).await.unwrap();
+                assert_eq!(texts(invitee, group), ["welcome"], "{kind:?}, {delays:?}");
+            }
+            running.stop().await;
+            ann.transport.faults().commit_delays = Default::default();
         }
     });
 }

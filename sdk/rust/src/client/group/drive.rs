@@ -43,7 +43,7 @@ pub(super) struct Run {
     pub(super) goal: Goal,
     pub(super) log: Log,
     pub(super) is_out_of_place: bool,
-    is_directory_down: bool,
+    pub(super) is_directory_down: bool,
     /// A DeMLS group continues if no quorum lists the revoked members.
     pub(super) is_revocation_unanswered: bool,
     pub(super) was_refused_for_due: bool,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use concordat_proto::gateway::v1::{GetHeadRequest, Mode};
 use group_log::ChainError;
 
-use super::GroupDriver;
+use super::{GroupDriver, drive::Run};
 use crate::{
     client::{counters::Tally, listen::ListenHandle},
     error::Error,
@@ -150,37 +150,49 @@ impl GroupDriver<'_> {
         self.report(EventKind::ModeChanged { mode });
     }
 
-    /// What a second run has to do while the first one waits. During an upload, which can take minutes, it removes a member who leaves or
-    /// is revoked. While a commit waits for its response, it sends messages.
-    fn goal_meanwhile(&self) -> Result<Option<Goal>, Error> {
-        if self.client.is_uploading(&self.group.into())
-            && (self.revoked_members() == RevokedMembers::Present || self.record()?.proposals_pending)
-        {
-            return Ok(Some(Goal::Everything));
+    /// An upload can hold the loop for minutes. A member who leaves or is revoked meanwhile is removed by another run.
+    fn run_beside_upload(&self) -> Result<Option<Run>, Error> {
+        let removes = self.client.is_uploading(&self.group.into())
+            && (self.revoked_members() == RevokedMembers::Present || self.record()?.proposals_pending);
+        if !removes {
+            return Ok(None);
         }
-        let sends = self.state().is_submitting()
-            && self.with(|work| Ok(work.outbox.iter().any(OutboxItem::is_said)))?;
-        Ok(sends.then_some(Goal::Messages(None)))
+        let mut run = self.new_run(Goal::Everything)?;
+        run.is_beside_upload = true;
+        Ok(Some(run))
+    }
+
+    /// While a commit waits for its response, another run sends messages. No caller waits for them, so they stay behind earlier invitations
+    /// until a claim of KeyPackages has failed.
+    fn run_beside_commit(&self) -> Result<Option<Run>, Error> {
+        if !self.state().is_submitting()
+            || !self.with(|work| Ok(work.outbox.iter().any(OutboxItem::is_said)))?
+        {
+            return Ok(None);
+        }
+        let mut run = self.new_run(Goal::Messages(None))?;
+        run.is_directory_down = false;
+        Ok(Some(run))
+    }
+
+    async fn drive_beside(&self, next_run: fn(&Self) -> Result<Option<Run>, Error>) -> Result<(), Error> {
+        let state = self.state();
+        loop {
+            let changed = state.changed.notified();
+            if let Some(run) = next_run(self)? {
+                // After a failure, the first run does this work.
+                _ = Box::pin(self.drive_from(run, None)).await;
+            }
+            changed.await;
+        }
     }
 
     async fn drive_everything(&self) -> Result<(), Error> {
-        let state = self.state();
-        let meanwhile = async {
-            loop {
-                let changed = state.changed.notified();
-                if let Some(goal) = self.goal_meanwhile()? {
-                    let mut run = self.new_run(goal)?;
-                    run.is_beside_upload = true;
-                    // After a failure, the first run does it.
-                    _ = Box::pin(self.drive_from(run, None)).await;
-                }
-                changed.await;
-            }
-        };
         tokio::select! {
             biased;
             driven = self.drive(Goal::Everything) => driven,
-            failed = meanwhile => failed,
+            failed = self.drive_beside(Self::run_beside_upload) => failed,
+            failed = self.drive_beside(Self::run_beside_commit) => failed,
         }
     }
 

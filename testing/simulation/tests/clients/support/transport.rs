@@ -311,6 +311,11 @@ macro_rules! pass_on {
 }
 
 impl Transport for FaultyTransport {
+    /// Simulated gateways have no store for files.
+    fn put_file(&self, _: &str, _: Option<&group_log::GroupId>, _: Bytes) -> CallStream<u64> {
+        futures::stream::empty().boxed()
+    }
+
     pass_on! {
         call create_group(pb::CreateGroupRequest) -> Accepted;
         call read_branch_entries(pb::ReadBranchEntriesRequest) -> pb::ReadBranchEntriesResponse;
