@@ -16,7 +16,8 @@ export PROFILE=${PROFILE:-release}
 work=$(mktemp -d)
 gateway=
 trap '[[ -z $gateway ]] || kill "$gateway"; wait; rm -rf "$work"' EXIT
-export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/target/install-check}
+# Apart from the checkout's builds, because cargo would take the clone's crates for the checkout's.
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/target}/install-check
 if [[ $PROFILE == dev ]]; then
   ROCKSDB_LIB_DIR=$("$root/scripts/rocksdb.sh")
   export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1

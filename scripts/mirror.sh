@@ -19,6 +19,6 @@ commit=$(git rev-parse HEAD)
 [[ -d $mirror/.git ]] || git init --quiet --initial-branch main "$mirror"
 git -C "$mirror" fetch --quiet --force --tags --update-shallow "$PWD" "$commit"
 git -C "$mirror" checkout --quiet --force --detach "$commit"
-# The scripts that fill these two folders notice when their inputs change.
-git -C "$mirror" clean --quiet -ffdx --exclude /sdk/typescript/node_modules --exclude /sdk/typescript/wasm
+# The scripts that fill the first two folders notice when their inputs change. The last has the inputs on which the fuzzer has failed.
+git -C "$mirror" clean --quiet -ffdx --exclude /sdk/typescript/node_modules --exclude /sdk/typescript/wasm --exclude '/testing/fuzz/**/artifacts'
 echo "$mirror"

@@ -10,6 +10,7 @@ import json
 import math
 import os
 import random
+import re
 import subprocess
 import sys
 import tempfile
@@ -39,7 +40,7 @@ class Result:
     passed_at: float = 0
     minutes: float | None = None
     skips: int = 0
-    # Of a run that has failed, until the check passes with that seed.
+    # Of the first run that has failed, until the check passes with that seed.
     failed_commit: str = ""
     failed_seed: str = ""
 
@@ -49,7 +50,8 @@ def slow_tests(name: str, minutes: float, tests: str) -> Check:
 
 
 def simulation(name: str, minutes: int, flags: str) -> Check:
-    return Check(name, minutes + 2, f'make simulate SEEDS=1000000 ARGS="{flags} --from $CONCORDAT_SEED --within {minutes * 60}"')
+    simulate = f'make simulate SEEDS=1000000 ARGS="{flags} --from $CONCORDAT_SEED --within {minutes * 60}"'
+    return Check(name, minutes + 2, f'set -o pipefail; {simulate} | tee "$SIMULATION_LOG"')
 
 
 def planted_bugs(part: int) -> Check:
@@ -134,6 +136,9 @@ def current_commit() -> str:
     def git(*words: str) -> str:
         return subprocess.run(["git", *words], cwd=ROOT, check=True, capture_output=True, text=True).stdout.strip()
 
+    # scripts/mirror.sh commits the uncommitted changes in its copy.
+    if git("log", "-1", "--format=%ae") == "mirror@localhost":
+        return git("rev-parse", "--short=8", "HEAD^") + "+"
     return git("rev-parse", "--short=8", "HEAD") + ("+" if git("status", "--porcelain") else "")
 
 
@@ -141,19 +146,21 @@ def run(check: Check, commit: str, new_seed: str, failures: str) -> bool:
     begun, result = time.monotonic(), load().get(check.name, Result())
     seed = os.environ.get("CONCORDAT_SEED") or result.failed_seed or new_seed
     print(f"\n=== {check.name}: CONCORDAT_SEED={seed} {check.command}", flush=True)
-    with tempfile.NamedTemporaryFile("r") as skips:
+    with tempfile.NamedTemporaryFile("r") as skips, tempfile.NamedTemporaryFile("r", errors="replace") as simulated:
         # Without MAKEFLAGS, because `make nightly ARGS=...` would pass its ARGS on to the targets.
         env = {name: value for name, value in os.environ.items() if name not in ("MAKEFLAGS", "ARGS")}
-        env |= {"CONCORDAT_SEED": seed, "TEST_REPORT": skips.name, "TEST_FAILURES": failures}
+        env |= {"CONCORDAT_SEED": seed, "TEST_REPORT": skips.name, "TEST_FAILURES": failures, "SIMULATION_LOG": simulated.name}
         # The first check may have to build everything.
         limit = f"{3 * check.minutes + 60:.0f}"
         passed = subprocess.run(["scripts/attempt.sh", check.name, limit, "bash", "-c", check.command], cwd=ROOT, env=env, check=False).returncode == 0
         skipped = sorted({line.strip() for line in skips})
+        # A simulation is repeated from the seed that has failed, because a slower run would not get that far.
+        failed_seed = min(re.findall(r"^seed (\d+) fails;", simulated.read(), re.MULTILINE), key=int, default=seed)
     if passed:
         failure = (result.failed_commit, result.failed_seed) if result.failed_seed != seed else ("", "")
         result = Result(commit, time.time(), (time.monotonic() - begun) / 60, len(skipped), *failure)
-    else:
-        result.failed_commit, result.failed_seed = commit, seed
+    elif result.failed_seed in ("", seed):
+        result.failed_commit, result.failed_seed = commit, failed_seed
     store(check.name, result)
     print(*skipped, f"=== {check.name} {'passed' if passed else 'FAILED'}", sep="\n", flush=True)
     return passed
@@ -175,16 +182,16 @@ def main() -> int:
 
     seed, begun = str(random.randrange(2, 1 << 30)), time.monotonic()
     waiting = [check for check in CHECKS if check.name in (options.checks or names)]
-    failed = False
+    passed: list[bool] = []
     with tempfile.NamedTemporaryFile("r", errors="replace") as failures:
         while check := next_check(waiting, load(), current_commit(), options.minutes - (time.monotonic() - begun) // 60):
             waiting.remove(check)
-            failed |= not run(check, current_commit(), seed, failures.name)
+            passed.append(run(check, current_commit(), seed, failures.name))
         print(f"{failures.read()}\n{table(load())}")
     if waiting:
         needs = ", ".join(f"{check.name} ({minutes_needed(check, load())})" for check in waiting)
         print(f"\nThe time was too short for these checks, each with the minutes that it needs: {needs}.")
-    return int(failed)
+    return 0 if passed and all(passed) else 1
 
 
 if __name__ == "__main__":

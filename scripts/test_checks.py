@@ -19,6 +19,7 @@ COPIED = [
     "scripts/attempt.sh",
     "scripts/check-layers.py",
     "scripts/check-outages.py",
+    "scripts/install-check.sh",
     "scripts/junit.py",
     "scripts/last-release.sh",
     "scripts/mirror.sh",
@@ -79,6 +80,7 @@ class Checks(unittest.TestCase):
         self.assertEqual(made("--minutes", "4"), (1, ["demo", "demo-mesh"]))
         self.assertEqual(made("demo", "demo-mesh", "fuzz"), (1, ["fuzz", "demo-mesh", "demo"]))
         self.assertEqual(made("demo-mesh", "fuzz"), (0, ["fuzz", "demo-mesh"]))
+        self.assertEqual(made("search", "--minutes", "4"), (1, []))
         status = self.run_script("scripts/nightly.py", "--status", XDG_CACHE_HOME=str(self.root.parent)).stdout
         for row in (rf"fuzz +0 +{commit} ", rf"demo +~3 +never +FAILED at {commit} with CONCORDAT_SEED=\d+", r"search +~60 +never"):
             self.assertRegex(status, row)
@@ -88,7 +90,7 @@ class Checks(unittest.TestCase):
         (self.root / name).chmod(0o755)
 
     def test_a_nightly_check_keeps_the_seed_that_it_has_failed_with(self) -> None:
-        self.stub("bin/make", '[ "$CONCORDAT_SEED" != 77 ] || [ -e ../mended ]')
+        self.stub("bin/make", '[ "$CONCORDAT_SEED" = 78 ] || [ -e ../mended ]')
         self.commit_all()
 
         def night(**env: str) -> tuple[int, bool]:
@@ -96,8 +98,35 @@ class Checks(unittest.TestCase):
             return result.returncode, "with CONCORDAT_SEED=77" in result.stdout
 
         self.assertEqual([night(CONCORDAT_SEED="77"), night(), night(CONCORDAT_SEED="78")], [(1, True), (1, True), (0, True)])
+        self.assertEqual(night(CONCORDAT_SEED="79"), (1, True))
         (self.root.parent / "mended").touch()
         self.assertEqual(night(), (0, False))
+
+    def test_a_nightly_simulation_is_repeated_from_the_seed_that_has_failed(self) -> None:
+        self.stub("bin/make", 'echo "$@"; echo "seed 100 fails; repeat it"; echo "seed 99 fails; repeat it"; false')
+        self.commit_all()
+        self.run_script("scripts/nightly.py", "voyages", XDG_CACHE_HOME=str(self.root.parent), CONCORDAT_SEED="7")
+        result = self.run_script("scripts/nightly.py", "voyages", XDG_CACHE_HOME=str(self.root.parent))
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("--from 99 ", result.stdout)
+
+    def test_a_nightly_run_in_the_copy_names_the_commit_of_the_checkout(self) -> None:
+        self.stub("bin/make", "true")
+        commit = self.commit_all()
+        (self.root / "uncommitted").touch()
+        copy = self.run_script("scripts/mirror.sh", XDG_CACHE_HOME=str(self.root.parent)).stdout.strip()
+        result = self.run_script(f"{copy}/scripts/nightly.py", "demo", XDG_CACHE_HOME=str(self.root.parent))
+        self.assertIn(f" {commit}+ ", result.stdout)
+
+    def test_an_installation_is_built_apart_from_the_checkout(self) -> None:
+        self.stub("bin/cargo", 'echo "in $CARGO_TARGET_DIR"; false')
+        self.commit_all()
+        self.assertIn("in /builds/install-check", self.run_script("scripts/install-check.sh", CARGO_TARGET_DIR="/builds").stdout)
+
+    def test_the_search_for_an_unknown_bug_fails(self) -> None:
+        result = self.run_script("testing/simulation/bugs/run", "vote-forgoten")
+        self.assertEqual(result.returncode, 2)
+        self.assertIn("There is no bug vote-forgoten", result.stderr)
 
     def test_the_nightly_comparison_fails_without_the_last_release(self) -> None:
         self.stub("bin/make", "true")
@@ -159,6 +188,10 @@ class Checks(unittest.TestCase):
             os.utime(copy / name, (1, 1))
         self.run_script("git", "-C", str(copy), "update-index", "--refresh")
         (copy / "left-over").write_text("")
+        crashes = [copy / f"testing/fuzz/{folder}/mls/crash" for folder in ("artifacts", "tracker/artifacts")]
+        for crash in crashes:
+            crash.parent.mkdir(parents=True)
+            crash.touch()
         (self.root / "deleted").unlink()
         for name in ("changed", "added"):
             (self.root / name).write_text("new")
@@ -166,6 +199,7 @@ class Checks(unittest.TestCase):
         self.assertEqual(mirror(), copy)
         found = {path.name: (path.read_text(), path.stat().st_mtime > 1) for path in copy.iterdir() if path.is_file() and not path.suffix}
         self.assertEqual(found, {"same": ("old", False), "changed": ("new", True), "added": ("new", True)})
+        self.assertTrue(all(crash.exists() for crash in crashes))
 
     def test_a_skip_is_listed(self) -> None:
         self.run_script("scripts/attempt.sh", "vectors", "1", "echo", "vectors: SKIPPED")

@@ -52,6 +52,11 @@ jobs:
       - run: make nightly ARGS=${{ matrix.part }}
         env:
           CARGO_INCREMENTAL: 0
+      - if: failure() && matrix.part == 'fuzz'
+        uses: actions/upload-artifact@v5
+        with:
+          name: fuzz-inputs
+          path: testing/fuzz/**/artifacts
 
   phones:
     uses: ./.github/workflows/phones.yml

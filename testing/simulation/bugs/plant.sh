@@ -3,6 +3,14 @@
 
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 
+# check_names BUGS [NAME...]: fails unless each name is that of a patch in the folder BUGS. A misspelt bug would pass without a search.
+check_names() {
+  local name
+  for name in "${@:2}"; do
+    [[ $name == --fit || $name == --build || -f $1/$name.patch ]] || { echo "There is no bug $name; see the patches in $1" >&2; exit 2; }
+  done
+}
+
 # plant BUGS COPY LIBRARY: copies the tree, applies all patches in the folder BUGS, and adds the function `planted` to the file LIBRARY.
 #
 # Sets `apart` to cargo's arguments for a build of the copy. The copy shares its build folder with the tree, and cargo cannot tell their crates
