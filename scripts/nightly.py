@@ -75,7 +75,7 @@ CHECKS = [
     slow_tests("slow-processes", 10, "binary(processes)"),
     slow_tests("slow-simulations", 10, "package(simulation)"),
     slow_tests("slow-others", 15, "not binary(processes) and not package(simulation)"),
-    Check("new-seed", 25, "CONCORDAT_WALKS=1000 make test"),
+    Check("new-seed", 25, "CONCORDAT_WALKS=1000 CONCORDAT_HISTORIES=10 make test"),
     Check("timings", 20, "CONCORDAT_TIMINGS=8 make test ARGS=\"--test runs -E 'default()'\""),
     target("lint-web", 5),
     target("features", 10),

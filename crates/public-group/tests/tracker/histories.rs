@@ -6,11 +6,11 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::support::history::History;
 
-/// `CONCORDAT_SEED` chooses the histories, and `CONCORDAT_WALKS` their number.
+/// `CONCORDAT_SEED` chooses the histories, and `CONCORDAT_HISTORIES` their number.
 pub fn seeds() -> std::ops::Range<u64> {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first: u64 = number("CONCORDAT_SEED", 1) % (1 << 62);
-    first..first + number("CONCORDAT_WALKS", 1)
+    first..first + number("CONCORDAT_HISTORIES", 1)
 }
 
 fn run(suite: Suite, epochs: usize) {
