@@ -287,8 +287,10 @@ impl Holdings {
                 });
             } else if has_ended || !self.has_deleted(&gone) {
                 let is_direct = pair(&ledger.conversations[group]).is_some();
+                // A gateway refuses a device that a branch has removed, before the log tells the device.
+                let is_removed = ledger.is_being_removed(group, self.groups[group].first, &self.device);
                 assert!(
-                    has_ended || is_direct,
+                    has_ended || is_direct || is_removed,
                     "{} is a member, but has dropped {:?}",
                     self.device,
                     gone.said

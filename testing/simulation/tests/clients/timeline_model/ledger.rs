@@ -303,6 +303,16 @@ impl Ledger {
         })
     }
 
+    /// Whether a submitted commit removes a device, and follows the entry `seq` in the log or on a branch.
+    pub(super) fn is_being_removed(&self, group: &AnyGroupId, seq: u64, device: &str) -> bool {
+        let has_device = |state| self.rosters.get(state).is_some_and(|of| of.members.contains(device));
+        let follows = |state| {
+            let mut ancestors = std::iter::successors(Some(state), |state| self.parents.get(*state));
+            ancestors.any(|state| self.logs[group].states.range(seq..).any(|(_, logged)| logged == state))
+        };
+        self.parents.iter().any(|(state, parent)| has_device(parent) && !has_device(state) && follows(parent))
+    }
+
     /// The first commit after `seq` that leaves a device out, or else the end of the log.
     pub(super) fn end_of_stay(&self, group: &AnyGroupId, seq: u64, device: &str) -> u64 {
         let log = &self.logs[group];
