@@ -152,11 +152,19 @@ deb: ready ## Make the Debian package with all programs and the units for system
 	$(CARGO) deb --profile $(PROFILE) --no-build --package ordering-service $(ARGS)
 
 .PHONY: search
-search: ready ## Search the fork rules (2 million worlds, 100000 random walks of each kind) and the membership rules (4 moves); about an hour; WORLDS=, WALKS=, SEED=, DEPTH=
-	CONCORDAT_WORLDS=$(or $(WORLDS),2000000) CONCORDAT_WALKS=$(or $(WALKS),100000) $(if $(SEED),CONCORDAT_SEED=$(SEED)) \
-		$(CARGO) test --locked --workspace --test forks search -- --nocapture
-	CONCORDAT_MEMBERSHIP_DEPTH=$(or $(DEPTH),4) CONCORDAT_WALKS=$(or $(WALKS),100000) $(if $(SEED),CONCORDAT_SEED=$(SEED)) \
-		$(CARGO) test --locked --workspace --test membership -- search repairs --nocapture
+search: ready ## Search the rules of forks, membership and merges more deeply, for hours; ARGS="worlds walks membership merges", WORLDS=, WALKS=, SEED=, DEPTH=
+	export CONCORDAT_WORLDS=$(or $(WORLDS),2000000) CONCORDAT_WALKS=$(or $(WALKS),100000) CONCORDAT_MEMBERSHIP_DEPTH=$(or $(DEPTH),4) \
+		$(if $(SEED),CONCORDAT_SEED=$(SEED)); \
+	for part in $(or $(ARGS),worlds walks membership merges); do \
+		case $$part in \
+			worlds) tests="forks -- search::every_world" ;; \
+			walks) tests="forks -- search:: --skip search::every_world" ;; \
+			membership) tests="membership -- search:: --skip merge::" ;; \
+			merges) tests="membership -- merge::search merge::repairs" ;; \
+			*) echo "$$part is none of worlds, walks, membership, merges" >&2; exit 2 ;; \
+		esac; \
+		$(CARGO) test --locked --workspace --test $$tests --nocapture; \
+	done
 
 .PHONY: chart
 chart: ready ## Check the Helm chart, its alerts and dashboards, and the Dockerfile; installs the tools for it

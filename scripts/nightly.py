@@ -84,7 +84,7 @@ CHECKS = [
     simulation("voyages", 20, "--voyage any"),
     simulation("regions", 15, "--regions"),
     simulation("simulation", 40, ""),
-    target("search", 60),
+    *(Check(f"search-{part}", 30, f"make search ARGS={part}") for part in ("worlds", "walks", "membership", "merges")),
     *map(planted_bugs, range(BUG_PARTS)),
     target("timeline-bugs", 30),
     target("phone-targets", 15),

@@ -80,9 +80,9 @@ class Checks(unittest.TestCase):
         self.assertEqual(made("--minutes", "4"), (1, ["demo", "demo-mesh"]))
         self.assertEqual(made("demo", "demo-mesh", "fuzz"), (1, ["fuzz", "demo-mesh", "demo"]))
         self.assertEqual(made("demo-mesh", "fuzz"), (0, ["fuzz", "demo-mesh"]))
-        self.assertEqual(made("search", "--minutes", "4"), (1, []))
+        self.assertEqual(made("search-walks", "--minutes", "4"), (1, []))
         status = self.run_script("scripts/nightly.py", "--status", XDG_CACHE_HOME=str(self.root.parent)).stdout
-        for row in (rf"fuzz +0 +{commit} ", rf"demo +~3 +never +FAILED at {commit} with CONCORDAT_SEED=\d+", r"search +~60 +never"):
+        for row in (rf"fuzz +0 +{commit} ", rf"demo +~3 +never +FAILED at {commit} with CONCORDAT_SEED=\d+", r"search-walks +~30 +never"):
             self.assertRegex(status, row)
 
     def stub(self, name: str, script: str) -> None:
