@@ -70,7 +70,7 @@ pub(super) struct Holdings {
     pub(super) held: Vec<Held>,
     pub(super) unsent: Vec<Unsent>,
     pub(super) groups: BTreeMap<AnyGroupId, Reading>,
-    /// The groups that the device has left since the last look at their outboxes.
+    /// The groups that the device has left, or that have refused it as removed, since the last look at their outboxes.
     ended: BTreeSet<AnyGroupId>,
     /// The groups that the device has joined and the user has not accepted. Another invitation to one continues the stay.
     pub(super) unanswered: BTreeSet<AnyGroupId>,
@@ -198,6 +198,12 @@ impl Holdings {
                 self.strand(group, end);
                 self.ended.insert(group.clone());
             }
+            // A gateway refuses a device that a branch has removed, before the log tells the device.
+            EventKind::MessageRefused { .. }
+                if ledger.is_being_removed(group, reading.last, &self.device) =>
+            {
+                self.ended.insert(group.clone());
+            }
             _ => return,
         }
         self.touch(ledger, group);
@@ -287,10 +293,8 @@ impl Holdings {
                 });
             } else if has_ended || !self.has_deleted(&gone) {
                 let is_direct = pair(&ledger.conversations[group]).is_some();
-                // A gateway refuses a device that a branch has removed, before the log tells the device.
-                let is_removed = ledger.is_being_removed(group, self.groups[group].first, &self.device);
                 assert!(
-                    has_ended || is_direct || is_removed,
+                    has_ended || is_direct,
                     "{} is a member, but has dropped {:?}",
                     self.device,
                     gone.said

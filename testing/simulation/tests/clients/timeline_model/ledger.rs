@@ -303,14 +303,19 @@ impl Ledger {
         })
     }
 
-    /// Whether a submitted commit removes a device, and follows the entry `seq` in the log or on a branch.
+    /// Whether a submitted commit of a DeMLS group removes a device, in the state at the entry `seq` or a later one.
     pub(super) fn is_being_removed(&self, group: &AnyGroupId, seq: u64, device: &str) -> bool {
         let has_device = |state| self.rosters.get(state).is_some_and(|of| of.members.contains(device));
+        let log = &self.logs[group];
+        let current = log.states.range(..=seq).next_back().map(|(_, state)| state);
         let follows = |state| {
-            let mut ancestors = std::iter::successors(Some(state), |state| self.parents.get(*state));
-            ancestors.any(|state| self.logs[group].states.range(seq..).any(|(_, logged)| logged == state))
+            std::iter::successors(Some(state), |state| self.parents.get(*state)).any(|at| Some(at) == current)
         };
-        self.parents.iter().any(|(state, parent)| has_device(parent) && !has_device(state) && follows(parent))
+        log.is_demls
+            && self
+                .parents
+                .iter()
+                .any(|(state, parent)| has_device(parent) && !has_device(state) && follows(parent))
     }
 
     /// The first commit after `seq` that leaves a device out, or else the end of the log.
