@@ -22,6 +22,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 RESULTS = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"), "concordat/nightly.json")
 BUG_PARTS = 6
+# `make nightly` would pass these on to the targets, and a smaller check would count as the whole one.
+MAKE_VARIABLES = {"MAKEFLAGS", "ARGS", "DEPTH", "PROFILE", "SEED", "SEEDS", "WALKS", "WITHIN", "WITHOUT", "WORLDS"}
 
 
 @dataclass(frozen=True)
@@ -147,15 +149,14 @@ def run(check: Check, commit: str, new_seed: str, failures: str) -> bool:
     seed = os.environ.get("CONCORDAT_SEED") or result.failed_seed or new_seed
     print(f"\n=== {check.name}: CONCORDAT_SEED={seed} {check.command}", flush=True)
     with tempfile.NamedTemporaryFile("r") as skips, tempfile.NamedTemporaryFile("r", errors="replace") as simulated:
-        # Without MAKEFLAGS, because `make nightly ARGS=...` would pass its ARGS on to the targets.
-        env = {name: value for name, value in os.environ.items() if name not in ("MAKEFLAGS", "ARGS")}
+        env = {name: value for name, value in os.environ.items() if name not in MAKE_VARIABLES}
         env |= {"CONCORDAT_SEED": seed, "TEST_REPORT": skips.name, "TEST_FAILURES": failures, "SIMULATION_LOG": simulated.name}
         # The first check may have to build everything.
         limit = f"{3 * check.minutes + 60:.0f}"
         passed = subprocess.run(["scripts/attempt.sh", check.name, limit, "bash", "-c", check.command], cwd=ROOT, env=env, check=False).returncode == 0
         skipped = sorted({line.strip() for line in skips})
         # A simulation is repeated from the seed that has failed, because a slower run would not get that far.
-        failed_seed = min(re.findall(r"^seed (\d+) fails;", simulated.read(), re.MULTILINE), key=int, default=seed)
+        failed_seed = min(re.findall(r"^seed (\d+) fails[;:]", simulated.read(), re.MULTILINE), key=int, default=seed)
     if passed:
         failure = (result.failed_commit, result.failed_seed) if result.failed_seed != seed else ("", "")
         result = Result(commit, time.time(), (time.monotonic() - begun) / 60, len(skipped), *failure)

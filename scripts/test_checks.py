@@ -103,19 +103,20 @@ class Checks(unittest.TestCase):
         self.assertEqual(night(), (0, False))
 
     def test_a_nightly_simulation_is_repeated_from_the_seed_that_has_failed(self) -> None:
-        self.stub("bin/make", 'echo "$@"; echo "seed 100 fails; repeat it"; echo "seed 99 fails; repeat it"; false')
+        self.stub("bin/make", 'echo "$@"; echo "seed 100 fails; repeat it"; echo "seed 99 fails: looking"; false')
         self.commit_all()
         self.run_script("scripts/nightly.py", "voyages", XDG_CACHE_HOME=str(self.root.parent), CONCORDAT_SEED="7")
         result = self.run_script("scripts/nightly.py", "voyages", XDG_CACHE_HOME=str(self.root.parent))
         self.assertEqual(result.returncode, 1)
         self.assertIn("--from 99 ", result.stdout)
 
-    def test_a_nightly_run_in_the_copy_names_the_commit_of_the_checkout(self) -> None:
-        self.stub("bin/make", "true")
+    def test_a_nightly_run_in_the_copy_runs_whole_checks_and_names_the_commit_of_the_checkout(self) -> None:
+        self.stub("bin/make", '[ -z "$WALKS" ]')
         commit = self.commit_all()
         (self.root / "uncommitted").touch()
         copy = self.run_script("scripts/mirror.sh", XDG_CACHE_HOME=str(self.root.parent)).stdout.strip()
-        result = self.run_script(f"{copy}/scripts/nightly.py", "demo", XDG_CACHE_HOME=str(self.root.parent))
+        result = self.run_script(f"{copy}/scripts/nightly.py", "demo", XDG_CACHE_HOME=str(self.root.parent), WALKS="1")
+        self.assertEqual(result.returncode, 0)
         self.assertIn(f" {commit}+ ", result.stdout)
 
     def test_an_installation_is_built_apart_from_the_checkout(self) -> None:

@@ -7,7 +7,7 @@ export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 check_names() {
   local name
   for name in "${@:2}"; do
-    [[ $name == --fit || $name == --build || -f $1/$name.patch ]] || { echo "There is no bug $name; see the patches in $1" >&2; exit 2; }
+    [[ $name != */* && -f $1/$name.patch ]] || { echo "There is no bug $name; see the patches in $1" >&2; exit 2; }
   done
 }
 
