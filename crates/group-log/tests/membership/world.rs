@@ -3,13 +3,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
 use group_log::{
     ClientId,
-    account::{Account, Presented, REPLACEMENT_GRACE_SECONDS},
+    account::{Account, Presented, REPLACEMENT_GRACE_SECONDS, Restriction},
     fork::LeafId,
     membership::{
         self, Accounts, Act, Change, Claim, Create, Decision, Effect, Event, Evidence, Handshake, KeyCheck,
@@ -122,6 +122,8 @@ pub struct World {
     pub checks_lost_removals: bool,
     now: u64,
     accounts: Arc<BTreeMap<ClientId, Account>>,
+    /// Derived from the accounts. Every step reads them, and computing them takes several hashes.
+    restrictions: Arc<OnceLock<BTreeMap<ClientId, Restriction>>>,
     pub devices: Vec<Device>,
     erasures: BTreeMap<ClientId, u8>,
     pub group: Group,
@@ -193,6 +195,7 @@ impl World {
             checks_lost_removals: rules == Rules::Current,
             now: 1,
             accounts: Arc::new(accounts),
+            restrictions: Arc::default(),
             devices: Vec::new(),
             erasures: BTreeMap::new(),
             group: Group { requires_roles: roles.is_some(), published: USABLE, ..Group::default() },
@@ -226,9 +229,11 @@ impl World {
         world
     }
 
-    pub fn restriction(&self, client: &ClientId) -> Option<group_log::account::Restriction> {
-        let person = client.person();
-        self.accounts[&person].restriction(person.as_bytes())
+    pub fn restriction(&self, client: &ClientId) -> Option<&Restriction> {
+        let of = |(person, account): (&ClientId, &Account)| {
+            Some((person.clone(), account.restriction(person.as_bytes())?))
+        };
+        self.restrictions.get_or_init(|| self.accounts.iter().filter_map(of).collect()).get(&client.person())
     }
 
     pub fn blocks(&self, client: &ClientId, other: &ClientId) -> bool {
@@ -246,6 +251,7 @@ impl World {
     }
 
     fn change_account(&mut self, client: &ClientId) -> &mut Account {
+        self.restrictions = Arc::default();
         Arc::make_mut(&mut self.accounts).get_mut(&client.person()).unwrap()
     }
 

@@ -250,34 +250,48 @@ impl World {
         if self.budget.moves > 0 {
             acts.extend((0..4).filter(|at| *at != client.at).map(|at| Act::Move(id, at)));
         }
-        let at = client.at as usize;
-        if at > 2 || !self.gateways[at].up() {
-            return;
-        }
-        let gateway = &self.gateways[at];
-        if client.position < gateway.view {
+        let Some(at) = self.running_gateway_of(member) else { return };
+        if client.position < self.gateways[at].view {
             acts.push(Act::Consume(id));
         }
-        for index in bits(gateway.tree_mask & !client.read) {
-            let ent = &self.ents[index];
-            let entitled = self.is_member(member, ent.parent) || (member == Z && ent.kind == Kind::AddZ);
-            let own = ent.author == id && bit(client.held, index);
-            if entitled && self.can_process(member, index) && !own {
-                acts.push(Act::Learn(id, index as u8));
-            }
-        }
+        acts.extend(self.learn_acts(member, at));
         if client.current != OUT && bit(client.held, client.current as usize) {
             self.make_acts(member, acts);
         }
         for index in (1..self.ents.len()).filter(|index| self.ents[*index].author == id) {
             self.offer_acts(member, index, acts);
         }
-        if self.rules.upload {
-            let read = if self.rules.evil { client.read } else { client.read & self.accepted };
-            let news = read & !gateway.tree_mask & !self.recorded_at(gateway.view as usize);
-            let news = bits(news).filter(|index| self.would_insert(at, *index));
-            acts.extend(news.map(|index| Act::Upload(id, index as u8)));
-        }
+        acts.extend(self.upload_acts(member, at));
+    }
+
+    /// The first act by which a member reads or uploads a branch entry. Healing calls this far too often to list all acts.
+    pub fn next_exchange(&self, member: usize) -> Option<Act> {
+        let at = self.running_gateway_of(member)?;
+        self.learn_acts(member, at).next().or_else(|| self.upload_acts(member, at).next())
+    }
+
+    fn running_gateway_of(&self, member: usize) -> Option<usize> {
+        Some(self.clients[member].at as usize).filter(|at| *at < 3 && self.gateways[*at].up())
+    }
+
+    fn learn_acts(&self, member: usize, at: usize) -> impl Iterator<Item = Act> {
+        let client = &self.clients[member];
+        let is_readable = move |index: &usize| {
+            let ent = &self.ents[*index];
+            let entitled = self.is_member(member, ent.parent) || (member == Z && ent.kind == Kind::AddZ);
+            let own = ent.author == member as u8 && bit(client.held, *index);
+            entitled && self.can_process(member, *index) && !own
+        };
+        let unread = bits(self.gateways[at].tree_mask & !client.read);
+        unread.filter(is_readable).map(move |index| Act::Learn(member as u8, index as u8))
+    }
+
+    fn upload_acts(&self, member: usize, at: usize) -> impl Iterator<Item = Act> {
+        let (client, gateway) = (&self.clients[member], &self.gateways[at]);
+        let read = if self.rules.evil { client.read } else { client.read & self.accepted };
+        let news = bits(read & !gateway.tree_mask & !self.recorded_at(gateway.view as usize));
+        news.filter(move |index| self.rules.upload && self.would_insert(at, *index))
+            .map(move |index| Act::Upload(member as u8, index as u8))
     }
 
     /// One pending commit at a time in each state.

@@ -58,11 +58,11 @@ impl World {
         let known = tree_mask | self.recorded_at(*view as usize);
         let promised = if self.rules.promise { u64::from(*promised) + 1 } else { 0 };
         let entry = &self.ents[index].entry;
-        let is_admitted = match self.is_site(gateway) {
+        let is_admitted = || match self.is_site(gateway) {
             true => self.site_admits(gateway, index, promised),
             false => tree.admit(self.view_of(gateway), promised, entry).expect("in memory").is_ok(),
         };
-        !bit(known, index) && self.is_next_at(gateway, index) && is_admitted
+        !bit(known, index) && self.is_next_at(gateway, index) && is_admitted()
     }
 
     /// What the mode machine sees.

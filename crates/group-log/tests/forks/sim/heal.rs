@@ -156,11 +156,8 @@ fn one_round(world: &mut World, nonce: u8) -> Checked {
 }
 
 fn clients_read_branches(world: &mut World) -> Checked {
-    for member in 0..4u8 {
-        loop {
-            let of_branches =
-                |act: &Act| matches!(act, Act::Learn(who, _) | Act::Upload(who, _) if *who == member);
-            let Some(act) = world.acts(false).into_iter().find(of_branches) else { break };
+    for member in 0..4 {
+        while let Some(act) = world.next_exchange(member) {
             world.step(act)?;
         }
     }
