@@ -220,7 +220,11 @@ pub(crate) const DEMLS_GROUPS_MAX: usize = 20_000;
 pub(crate) const DEMLS_GROUPS_INVITED_MAX: usize = DEMLS_GROUPS_MAX / 2;
 /// With so many groups the gateway is crowded.
 pub(crate) const DEMLS_GROUPS_CROWDED: usize = DEMLS_GROUPS_MAX / 10 * 9;
-/// A DeMLS group that nobody has used for so long is let go. A client that comes after that needs a quorum first.
+/// A gateway stays registered for this many DeMLS groups, the most recently used ones, however long they are idle. That leaves room for invitations.
+pub(crate) const DEMLS_GROUPS_KEPT: usize = DEMLS_GROUPS_INVITED_MAX / 10 * 9;
+/// Unless a group has more registered gateways than this, because it has room for only so many.
+pub(crate) const DEMLS_GATEWAYS_KEPT: usize = group_log::limits::MAX_GATEWAYS / 2;
+/// Any other DeMLS group is released when nobody has used it for this long. Its next client needs a quorum.
 pub(crate) const DEMLS_IDLE: Duration = Duration::from_secs(24 * 3600);
 /// [`DEMLS_IDLE`] while the gateway is crowded.
 pub(crate) const DEMLS_IDLE_CROWDED: Duration = Duration::from_secs(600);

@@ -151,6 +151,8 @@ pub(super) struct Core {
     pub promise: Promise,
     /// What the cluster is known to have been told since the start.
     pub acknowledged: u64,
+    /// How many gateways were registered for the group when the cluster last said so; 0 if it has not since the start.
+    pub gateways: u32,
     /// The cluster has had a complete report since the quorum came back.
     pub reported: bool,
     /// States that are kept beside the head.
@@ -232,6 +234,7 @@ impl Group {
             is_evicted: false,
             promise,
             acknowledged: 0,
+            gateways: 0,
             reported: false,
             retained: Retained::default(),
             oldest: rows.oldest()?.unwrap_or(1),

@@ -1,13 +1,19 @@
 //! Letting go of groups that nobody uses here: first the cluster is told not to wait for this gateway, then the group is forgotten. Whoever
 //! asks for it again has it followed and registered anew.
+//!
+//! A gateway can fork only the groups that it is registered for, so it releases an idle group only when it needs the room.
 
 use std::{
+    cmp::Reverse,
     sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
 use concordat_proto::{convert::GroupCommand, log::v1::Reason};
-use group_log::fork::{Command, ForkView, Mode};
+use group_log::{
+    View,
+    fork::{Command, ForkView, Mode},
+};
 use parking_lot::Mutex;
 use service_kit::clock::ticker;
 use tokio::time::Instant;
@@ -20,7 +26,9 @@ use super::{
 use crate::{
     cluster::Final,
     error::GatewayError,
-    limits::{DEMLS_GROUPS_CROWDED, DEMLS_IDLE_CROWDED, DEMLS_SWEEP_MAX, DEMLS_SWEEP_MIN},
+    limits::{
+        DEMLS_GATEWAYS_KEPT, DEMLS_GROUPS_CROWDED, DEMLS_IDLE_CROWDED, DEMLS_SWEEP_MAX, DEMLS_SWEEP_MIN,
+    },
     metrics,
     paths::Paths,
     store::{Seat, StoreError},
@@ -32,18 +40,20 @@ pub(super) async fn sweep(registry: Weak<Registry>, times: Times) {
     loop {
         ticks.tick().await;
         let Some(registry) = registry.upgrade() else { return };
-        let groups = registry.all();
+        let mut groups = registry.all();
+        groups.sort_by_cached_key(|group| Reverse(group.usage.last_used()));
         let is_crowded = groups.len() >= DEMLS_GROUPS_CROWDED;
         let idle = if is_crowded { times.idle.min(DEMLS_IDLE_CROWDED) } else { times.idle };
-        for group in &groups {
+        for (rank, group) in groups.iter().enumerate() {
             // A site holds the groups that its clients have used for as long as its lease, and others only briefly.
             let idle = match group.away {
                 Some(_) if !group.usage.is_wanted() => idle.min(DEMLS_IDLE_CROWDED),
                 Some(away) if !is_crowded => away.max(idle),
                 _ => idle,
             };
+            let has_room = group.away.is_none() && rank < times.kept_groups;
             if group.usage.is_idle(idle)
-                && let Err(error) = let_go(&registry, group, idle).await
+                && let Err(error) = let_go(&registry, group, idle, has_room).await
             {
                 tracing::debug!(%error, "a group that nobody uses is kept for now");
             }
@@ -52,7 +62,12 @@ pub(super) async fn sweep(registry: Weak<Registry>, times: Times) {
 }
 
 /// A step towards letting go: the seat is given up, or, once the cluster has confirmed that, the group is forgotten.
-async fn let_go(registry: &Registry, group: &Arc<Group>, idle: Duration) -> Result<(), StoreError> {
+async fn let_go(
+    registry: &Registry,
+    group: &Arc<Group>,
+    idle: Duration,
+    has_room: bool,
+) -> Result<(), StoreError> {
     if group.refusal().is_some() {
         return registry.deleted(&group.id).await;
     }
@@ -66,6 +81,11 @@ async fn let_go(registry: &Registry, group: &Arc<Group>, idle: Duration) -> Resu
         Seat::Out => {
             drop(core);
             registry.forget(group, idle)
+        }
+        Seat::In(_) if has_room && group.is_worth_keeping(&core)? => {
+            drop(core);
+            registry.return_slot(&group.id);
+            Ok(())
         }
         Seat::In(number) if group.usage.give_up(idle) => {
             core.promise.seat = Seat::Leaving(number);
@@ -82,6 +102,12 @@ async fn let_go(registry: &Registry, group: &Arc<Group>, idle: Duration) -> Resu
 }
 
 impl Group {
+    /// Nobody writes to a closed group, and other gateways may need the registration in one that has many.
+    fn is_worth_keeping(&self, core: &Core) -> Result<bool, StoreError> {
+        let is_open = self.rows.head()?.is_some_and(|head| head.closed.is_none());
+        Ok(is_open && core.gateways as usize <= DEMLS_GATEWAYS_KEPT)
+    }
+
     /// Neither this gateway nor a client of it has anything to do with the group: it is ordered, there is no branch, everything is
     /// acknowledged, no removal is owed.
     pub(super) fn has_nothing_left(&self, core: &Core) -> Result<bool, StoreError> {
@@ -147,6 +173,10 @@ impl Usage {
         let mut inner = self.0.lock();
         inner.last = Instant::now();
         !std::mem::replace(&mut inner.wanted, true)
+    }
+
+    fn last_used(&self) -> Instant {
+        self.0.lock().last
     }
 
     pub(super) fn is_wanted(&self) -> bool {

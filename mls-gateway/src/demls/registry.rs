@@ -142,8 +142,8 @@ impl Registry {
         self.groups.lock().get(id).map(|served| Arc::clone(&served.group))
     }
 
-    /// A DeMLS group, for a client: the cluster will be asked to count on this gateway for it. `slot` is held for as long as the group is
-    /// served here.
+    /// A DeMLS group, for a client: the cluster will be asked to count on this gateway for it. `slot` is held until the group has
+    /// been idle for long.
     pub async fn used(&self, id: &GroupId, slot: Option<Held<ClientId>>) -> Result<Arc<Group>, GatewayError> {
         let group = self.open(id).await?;
         if let Some(slot) = slot
@@ -158,6 +158,13 @@ impl Registry {
             group.wake.notify_waiters();
         }
         Ok(group)
+    }
+
+    /// A group that is kept only as a precaution no longer counts against the quota of the client that opened it.
+    pub(super) fn return_slot(&self, id: &GroupId) {
+        if let Some(served) = self.groups.lock().get_mut(id) {
+            served.slot = None;
+        }
     }
 
     /// A client of this gateway is being invited to a DeMLS group: the group is taken up in the background, so that the cluster counts on

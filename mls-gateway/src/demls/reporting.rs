@@ -167,6 +167,7 @@ impl Reporter<'_> {
         loop {
             match self.submit(Command::Register { gateway, position, departures }).await? {
                 Final::GatewayNoted(noted) => {
+                    self.group.core.lock().await.gateways = noted.gateways;
                     return Ok(self.group.set_seat(Seat::In(noted.registration)).await?);
                 }
                 Final::Refused(refused) => match departures_in(&refused).filter(|now| *now > departures) {
@@ -184,8 +185,9 @@ impl Reporter<'_> {
     async fn acknowledge(&self, registration: u64, position: u64) -> Result<(), GatewayError> {
         let gateway = self.group.rows.store().gateway_id();
         match self.submit(Command::Ack { gateway, registration, position }).await {
-            Ok(Final::GatewayNoted(_)) => {
-                self.group.core.lock().await.acknowledged = position;
+            Ok(Final::GatewayNoted(noted)) => {
+                let mut core = self.group.core.lock().await;
+                (core.acknowledged, core.gateways) = (position, noted.gateways);
                 Ok(())
             }
             Ok(Final::Refused(refused)) if refused.reason() == Reason::NotRegistered => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use group_log::fork::ModeTimes;
 use service_kit::timing::{Profile, Timing};
 
-use crate::limits::{ACK_PAUSE, ACK_PAUSE_SETTLING, DEMLS_IDLE};
+use crate::limits::{ACK_PAUSE, ACK_PAUSE_SETTLING, DEMLS_GROUPS_KEPT, DEMLS_IDLE};
 
 /// The times of DeMLS groups, all from the cluster's own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,8 +18,10 @@ pub struct Times {
     pub ack_pause: Duration,
     /// Between two acknowledgements after a partition: until everything is stable, everybody keeps what is needed no more.
     pub ack_pause_settling: Duration,
-    /// A group that nobody has used for so long is let go.
+    /// A group that nobody has used for this long is released, unless it is kept.
     pub idle: Duration,
+    /// How many of the most recently used groups are kept.
+    pub kept_groups: usize,
 }
 
 /// From the loss of the quorum to the fork: so many percent of the longest election timeout, and a heartbeat. An ordinary election is over
@@ -44,6 +46,7 @@ impl Times {
             ack_pause: ACK_PAUSE,
             ack_pause_settling: ACK_PAUSE_SETTLING,
             idle: DEMLS_IDLE,
+            kept_groups: DEMLS_GROUPS_KEPT,
         }
     }
 }

@@ -182,7 +182,7 @@ impl From<Answer> for Outcome {
             }
             Answer::NotOpen => Outcome::CollectionClosed(wire::CollectionClosed::default()),
             Answer::Registered { stable, registration } => {
-                Outcome::GatewayNoted(wire::GatewayNoted { stable, registration })
+                Outcome::GatewayNoted(wire::GatewayNoted { stable, registration, gateways: 0 })
             }
             Answer::Gateways { stable } => {
                 Outcome::GatewayNoted(wire::GatewayNoted { stable, ..wire::GatewayNoted::default() })

@@ -251,11 +251,11 @@ fn answers_keep_what_they_say() {
         (Answer::NotOpen, Outcome::CollectionClosed(ordering::CollectionClosed::default())),
         (
             Answer::Gateways { stable: 5 },
-            Outcome::GatewayNoted(ordering::GatewayNoted { stable: 5, registration: 0 }),
+            Outcome::GatewayNoted(ordering::GatewayNoted { stable: 5, registration: 0, gateways: 0 }),
         ),
         (
             Answer::Registered { stable: 5, registration: 6 },
-            Outcome::GatewayNoted(ordering::GatewayNoted { stable: 5, registration: 6 }),
+            Outcome::GatewayNoted(ordering::GatewayNoted { stable: 5, registration: 6, gateways: 0 }),
         ),
     ];
     for (answer, outcome) in outcomes {

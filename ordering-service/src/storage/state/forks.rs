@@ -113,6 +113,7 @@ fn run(
     let view = ForkedGroup { removals, ..ForkedGroup::new(batch, group)? };
     let Applied { answer, change, overruled, .. } =
         decide(&view, command).map_err(|error| groups::damaged(batch, error))?;
+    let changed = change.as_ref().and_then(|change| change.fork.as_ref()).map(|fork| fork.gateways.len());
     let referenced = match change {
         Some(change) => store(batch, group, change, submitted, origin)?,
         None => false,
@@ -122,12 +123,15 @@ fn run(
         batch.put(&RowKey::Reported { group, id: &id.0 }, row);
     }
     branches::seen(batch, command, &answer, origin)?;
-    let outcome = match answer {
+    let mut outcome = match answer {
         Answer::Decided(Decision::Superseded { winner_seq }) => {
             Outcome::Superseded(groups::superseded(batch, group, winner_seq, origin)?)
         }
         answer => answer.into(),
     };
+    if let Outcome::GatewayNoted(noted) = &mut outcome {
+        noted.gateways = changed.unwrap_or_default() as u32;
+    }
     Ok((outcome, referenced))
 }
 

@@ -339,7 +339,10 @@ fn a_gateway_that_lets_go_of_its_last_group_is_known_no_more_and_can_come_back()
     let Answer::Refused(ref refused) = answer else { panic!("expected a refusal, got {answer:?}") };
     assert_eq!(refused.metadata[convert::DEPARTURES], "1");
     let answer = machine.apply_one(group_command(register(1)));
-    assert!(matches!(answer, Answer::GatewayNoted(ref noted) if noted.registration == 1), "{answer:?}");
+    assert!(
+        matches!(answer, Answer::GatewayNoted(ref noted) if noted.registration == 1 && noted.gateways == 2),
+        "{answer:?}"
+    );
     assert_eq!(machine.reader.groups_of(&OTHER, None, 10).unwrap(), ["forked"]);
 }
 

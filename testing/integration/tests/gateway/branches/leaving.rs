@@ -2,20 +2,30 @@
 
 use std::time::Duration;
 
-use group_log::{GroupId, fork::GatewayId};
+use concordat_proto::log::v1::GroupKind;
+use group_log::{
+    GroupId,
+    fork::{Command, GatewayId},
+    limits::MAX_GATEWAYS,
+};
 use mls_gateway::{demls::Times, store::GroupRows};
 use tonic::Code;
 
 use super::site::{GROUP, Site, add, after, create, in_front_of, made_in, provisional, times};
 use crate::support::{
-    Client, Events, accepted, assert_refused, fake::FakeCluster, member::Member, outcome, soon, submit, until,
+    Client, Events, accepted, assert_refused, create_request, fake::FakeCluster, member::Member, outcome,
+    soon, submit, until,
 };
 
 /// A group that nobody uses for so long is let go.
 const IDLE: Duration = Duration::from_millis(400);
 
 async fn sites(cluster: &FakeCluster) -> Vec<Site> {
-    in_front_of(cluster.addresses(), 2, |_, _| true, Times { idle: IDLE, ..times() }).await
+    keeping(cluster, 0).await
+}
+
+async fn keeping(cluster: &FakeCluster, kept_groups: usize) -> Vec<Site> {
+    in_front_of(cluster.addresses(), 2, |_, _| true, Times { idle: IDLE, kept_groups, ..times() }).await
 }
 
 fn id_of(site: &Site) -> GatewayId {
@@ -111,6 +121,64 @@ async fn what_was_let_go_does_not_fork_until_it_is_registered_again() {
     cluster.set(|state| state.no_quorum = true);
     // That takes longer than a group lives here that nobody uses: whoever waits for an answer does.
     provisional(submit(&mut calls, commit).await);
+}
+
+#[tokio::test]
+async fn a_gateway_keeps_the_groups_that_were_used_last() {
+    let cluster = FakeCluster::start(3).await;
+    let sites = keeping(&cluster, 1).await;
+    let (mut calls, mut alice) = (sites[0].client(b"alice"), Member::new("alice"));
+    let first = create(&mut calls, &mut alice).await;
+    let events = subscribe(&mut calls).await;
+    let mut request = create_request(Member::new("bob").create(b"other"));
+    request.kind = GroupKind::Demls.into();
+    soon("another group", sites[0].client(b"bob").create_group(request)).await.unwrap();
+    drop(events);
+    let other = GroupId::new(b"other".to_vec()).unwrap();
+    until("it is released", async || sites[0].gateway().demls().unwrap().get(&other).is_none()).await;
+    cluster.set(|state| state.no_quorum = true);
+    sites[0].misses_the_quorum().await;
+    provisional(submit(&mut calls, made_in(&first, alice.update())).await);
+}
+
+#[tokio::test]
+async fn a_gateway_does_not_keep_an_idle_group_that_has_many_gateways() {
+    let cluster = FakeCluster::start(3).await;
+    let sites = keeping(&cluster, 1).await;
+    create(&mut sites[0].client(b"alice"), &mut Member::new("alice")).await;
+    cluster.set(|state| {
+        for number in 0..MAX_GATEWAYS as u8 / 2 {
+            let register = Command::Register { gateway: GatewayId([number; 16]), position: 1, departures: 0 };
+            state.forks.groups.get_mut(GROUP).unwrap().fork.apply(&register);
+        }
+    });
+    let events = subscribe(&mut sites[1].client(b"alice")).await;
+    sites[1].registered(&cluster).await;
+    drop(events);
+    is_let_go(&cluster, &sites[1]).await;
+}
+
+#[tokio::test]
+async fn a_gateway_with_a_branch_keeps_the_group_until_the_branch_is_in_the_log() {
+    let cluster = FakeCluster::start(3).await;
+    let sites = sites(&cluster).await;
+    let (mut calls, mut alice) = (sites[0].client(b"alice"), Member::new("alice"));
+    let mut state = create(&mut calls, &mut alice).await;
+    let events = subscribe(&mut calls).await;
+    sites[0].registered(&cluster).await;
+    cluster.set(|state| state.no_quorum = true);
+    sites[0].misses_the_quorum().await;
+    drop(events);
+    for _ in 0..2 {
+        let commit = made_in(&state, alice.update());
+        provisional(submit(&mut calls, commit.clone()).await);
+        state = after(&state, &commit);
+        alice.merge();
+        tokio::time::sleep(2 * IDLE).await;
+    }
+    cluster.set(|state| state.no_quorum = false);
+    is_let_go(&cluster, &sites[0]).await;
+    assert_eq!(cluster.get(|all| all.forks.groups[GROUP].fork.current().unwrap().state_id), state);
 }
 
 #[tokio::test]

@@ -53,12 +53,16 @@ impl Forks {
         if !self.keep_open {
             group.close();
         }
-        match answer {
+        let mut outcome = match answer {
             Answer::Decided(Decision::Superseded { winner_seq }) => {
                 Outcome::Superseded(log::Superseded { winner: group.entry(winner_seq) })
             }
             answer => answer.into(),
+        };
+        if let Outcome::GatewayNoted(noted) = &mut outcome {
+            noted.gateways = group.fork.state().gateways.len() as u32;
         }
+        outcome
     }
 }
 
