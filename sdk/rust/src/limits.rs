@@ -100,6 +100,15 @@ pub(crate) const KNOWN_BESIDE_CURSOR: usize = 64;
 /// How often a message is submitted to a gateway that lacks what precedes it, before the client gives up waiting for that.
 pub(crate) const GAP_ATTEMPTS: u32 = 3;
 
+/// The pause that is suggested for work which waits until a gateway has this client's state.
+pub(crate) const GATEWAY_BEHIND_PAUSE: Duration = Duration::from_secs(5);
+
+/// Automatic key rotation pauses while a gateway is this many epochs behind. The cluster evicts it at 600, and the rest is left to other commits.
+pub(crate) const MAX_UNSTABLE_EPOCHS_FOR_ROTATION: u64 = 300;
+
+/// The longest time for which the cluster waits for a site, and so the longest pause of key rotation.
+pub(crate) const LONGEST_LEASE: Duration = Duration::from_secs(365 * 86_400);
+
 /// Maximum bytes of branch entries uploaded in one call. A single entry may exceed this.
 pub const UPLOAD_BRANCH_BYTES: usize = 3 * 1024 * 1024;
 

@@ -18,7 +18,10 @@ use group_log::{
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
-    next::{Blocked, FirstItem, Goal, Log, Removals, RevokedMembers, Situation, Standing, Step, next_step},
+    next::{
+        Blocked, FirstItem, GatewayState, Goal, Log, Removals, RevokedMembers, Situation, Standing, Step,
+        next_step,
+    },
     queue::{Ended, Queue},
     withdraw::{Cause, Departed, Removal, withdraws},
 };

@@ -40,6 +40,17 @@ pub(crate) enum Log {
     Fresh,
 }
 
+/// Whether the gateway has the state of a DeMLS group that this client is in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GatewayState {
+    /// It has, or nothing says otherwise.
+    Current,
+    /// It lacked the state when it was last asked.
+    WasBehind,
+    /// This run has just found that it lacks the state.
+    Behind,
+}
+
 /// Removals that follow from lost branches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Removals {
@@ -75,6 +86,7 @@ pub(crate) struct FirstItem {
 pub(crate) struct Situation {
     pub(crate) standing: Standing,
     pub(crate) log: Log,
+    pub(crate) gateway: GatewayState,
     pub(crate) has_pending: bool,
     /// Another run has submitted a commit, and waits for the response.
     pub(crate) is_submitting: bool,
@@ -123,8 +135,23 @@ pub(crate) enum Step {
     },
     /// Submits the head of the outbox.
     Send,
+    /// Asks which commits the gateway has.
+    CompareCommits,
+    /// Submits the head of the outbox in the gateway's older state, or the commit that has to precede it there.
+    FallBack,
     Close,
     Jitter,
+}
+
+impl Step {
+    /// Whether it builds or submits an entry.
+    fn writes(&self) -> bool {
+        use Step::*;
+        matches!(
+            self,
+            Submit | Commit(_) | RemoveOwed | RemoveLate | CommitProposals { .. } | Send | FallBack
+        )
+    }
 }
 
 /// Why this client cannot reach its goal by itself.
@@ -133,6 +160,7 @@ pub(crate) enum Blocked {
     NotMember,
     Leaving,
     RemovalsFirst,
+    GatewayIsBehind,
 }
 
 /// The next step towards `goal`.
@@ -173,11 +201,18 @@ pub(crate) fn next_step(at: &Situation, queue: &Queue, goal: Goal) -> Step {
         Step::Blocked(_) | Step::Jitter => false,
         _ => true,
     };
-    match step {
+    let step = match step {
         _ if at.is_submitting && excludes_pending => Step::AwaitResponse,
-        _ if at.has_pending && excludes_pending => Step::Submit,
+        _ if at.has_pending && excludes_pending && step != Step::FallBack => Step::Submit,
         _ if at.log < needed => Step::Read,
         step => step,
+    };
+    match at.gateway {
+        GatewayState::WasBehind if step.writes() => Step::CompareCommits,
+        GatewayState::Behind if step.writes() && step != Step::FallBack => {
+            Step::Blocked(Blocked::GatewayIsBehind)
+        }
+        _ => step,
     }
 }
 
@@ -262,13 +297,22 @@ fn as_member(
         return for_intent(at, queue, removal, item.is_some());
     }
     if let Some(item) = item {
-        match (at.late, at.revoked) {
+        // A fallback state is checked for these removals by itself.
+        let late = if at.gateway == GatewayState::Current { at.late } else { Removals::None };
+        match (late, at.revoked) {
             (Removals::Make, _) => return (Step::RemoveLate, Log::Fresh),
             (Removals::Wait, _) => return (Step::Blocked(Blocked::RemovalsFirst), Log::Fresh),
             (_, RevokedMembers::Unknown | RevokedMembers::Present) => {
                 return (Step::RemoveRevoked, Log::Unknown);
             }
             (Removals::None, RevokedMembers::Absent) => {}
+        }
+        // An item that has waited may be in the log already, beyond the window in which the gateway would recognize it.
+        let log = if goal == Goal::Messages(Some(item.id)) { Log::Unknown } else { Log::Fresh };
+        // Key updates and proposals belong to this client's own state.
+        let is_held = |row: &&StoredIntent| precedes(at, row, item) && row.action != Action::NewRatchets;
+        if at.gateway != GatewayState::Current && !item.is_proposal && !wanted.iter().any(is_held) {
+            return (Step::FallBack, log);
         }
         if let Some(row) = wanted.iter().find(|row| precedes(at, row, item) || row.rides_along()) {
             return for_intent(at, queue, row, true);
@@ -277,8 +321,6 @@ fn as_member(
             let step = Step::CommitProposals { is_needed: true };
             return (if at.is_leaving { Step::Blocked(Blocked::Leaving) } else { step }, Log::Unknown);
         }
-        // An item that has waited may be in the log already, beyond the window in which the gateway would recognize it.
-        let log = if goal == Goal::Messages(Some(item.id)) { Log::Unknown } else { Log::Fresh };
         if !(is_background && item.is_repeated_name) {
             return (Step::Send, log);
         } else if wanted.is_empty() || at.has_waited || wanted.iter().any(|row| row.action == Action::Leave) {

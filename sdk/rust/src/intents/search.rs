@@ -124,6 +124,7 @@ impl World {
         Situation {
             standing: Standing::Member,
             log: Log::Fresh,
+            gateway: super::GatewayState::Current,
             has_pending: self.pending.is_some(),
             is_submitting: false,
             owed: Removals::None,

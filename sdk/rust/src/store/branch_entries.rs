@@ -77,6 +77,20 @@ pub(crate) fn find(db: &Connection, group: &GroupId, id: &EntryId) -> Result<Opt
     query.query_row(params![group.as_bytes(), id.as_bytes()], node).optional()?.transpose()
 }
 
+/// This client's messages and proposals in a state. It reads all entries of the group.
+pub(crate) fn own_messages_in(
+    db: &Connection,
+    group: &GroupId,
+    state: &StateId,
+) -> Result<Vec<EntryId>, StoreError> {
+    let sql = format!(
+        "SELECT {COLUMNS} FROM branch_entries WHERE group_id = ?1 AND parent = ?2 AND is_own AND NOT is_commit"
+    );
+    let mut query = db.prepare_cached(&sql)?;
+    let rows = query.query_map(params![group.as_bytes(), state.as_bytes()], node)?;
+    rows.map(|row| row?.map(|node| node.id)).collect()
+}
+
 /// Stores what is known of an entry; what it carries stays as it is.
 pub(crate) fn put(db: &Connection, group: &GroupId, node: &KnownEntry) -> Result<(), StoreError> {
     let mut put = db.prepare_cached(

@@ -99,7 +99,7 @@ pub(crate) struct Uploaded {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastSent {
     #[serde(with = "hexed")]
-    state: [u8; 32],
+    pub(crate) state: [u8; 32],
     /// The newest one.
     #[serde(with = "hexed")]
     pub(crate) entry: [u8; 32],
@@ -190,6 +190,10 @@ impl ForkRecord {
     /// Returns the state that this client currently operates in.
     pub fn current(&self) -> Option<StateId> {
         StateId::from_slice(&self.current).ok()
+    }
+
+    pub(crate) fn last_sent(&self) -> Option<LastSent> {
+        self.last_sent
     }
 
     pub(crate) fn last_sent_in(&self, state: &StateId) -> Option<LastSent> {

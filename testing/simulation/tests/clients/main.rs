@@ -29,4 +29,5 @@ mod support;
 mod timeline_model;
 mod timeline_rules;
 mod timelines;
+mod travellers;
 mod welcomes;

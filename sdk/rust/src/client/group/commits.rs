@@ -201,6 +201,13 @@ impl GroupDriver<'_> {
             if record.resolution_of(state).is_some() {
                 return Ok(false);
             }
+            // The next step decides whether the commit is still needed.
+            if pending.kind == PendingKind::Commit
+                && (self.is_gateway_behind()
+                    || Box::pin(self.find_gateway_behind(pending.parent(), &error)).await?)
+            {
+                return Ok(false);
+            }
             let stands_in = record.stands_in();
             if pending.kind == PendingKind::ExternalCommit || stands_in != Some(pending.parent()) {
                 return self.with(|work| work.set_aside(state).map(|()| false));
@@ -216,7 +223,6 @@ impl GroupDriver<'_> {
                 }
             };
             if may_change {
-                self.require_uploadable(pending.parent(), &error).await?;
                 return Ok(false);
             }
             if record.may_branch() {

@@ -66,6 +66,9 @@ pub(super) struct Run {
     pub(super) submitted: Option<(StateId, Instant)>,
     /// Makes a claim whose answer was lost return the same KeyPackages.
     pub(super) claim_id: Option<[u8; 16]>,
+    /// Where a gateway that is behind takes the next submission.
+    pub(super) fallback: Option<demls::Fallback>,
+    pub(super) has_compared: bool,
 }
 
 /// How a step has ended.
@@ -87,7 +90,7 @@ pub(super) enum Flow {
 }
 
 /// A step, after the part that must run in the transaction that chose it.
-enum Planned {
+pub(super) enum Planned {
     Finished(Flow),
     Send(OutboxItem),
     /// This item, the next to be sent, may have a file to upload first.
@@ -125,6 +128,8 @@ impl GroupDriver<'_> {
             is_beside_upload: false,
             submitted: None,
             claim_id: None,
+            fallback: None,
+            has_compared: false,
         })
     }
 
@@ -173,6 +178,7 @@ impl GroupDriver<'_> {
                 Err(Error::Call(error)) if error.is_temporary() && !is_full(&error) => {
                     budget.pause_after_failure(error).await?;
                     (run.log, run.is_revocation_unanswered) = (run.log.min(Log::Unknown), false);
+                    run.fallback = None;
                 }
                 Err(error) => return Err(error),
             }
@@ -199,6 +205,7 @@ impl GroupDriver<'_> {
             Ok(Planned::Other(Step::Read)) => self.read_to_end(run).await,
             Ok(Planned::Other(Step::Resync)) => self.resync(run).await,
             Ok(Planned::Other(Step::Submit)) => self.submit_pending(run, guard).await,
+            Ok(Planned::Other(Step::CompareCommits)) => Box::pin(self.compare_commits(run)).await,
             Ok(Planned::Other(Step::AwaitResponse)) => Ok(Flow::Wait),
             Ok(Planned::Other(Step::RemoveOwed)) => self.remove_owed(run).await,
             Ok(Planned::Other(Step::RemoveRevoked)) => self.remove_revoked(run).await,
@@ -260,6 +267,7 @@ impl GroupDriver<'_> {
         Ok(Situation {
             standing,
             log: if self.is_unchecked() { Log::Stale } else { run.log },
+            gateway: self.gateway_state(work, run)?,
             has_pending: record.pending.is_some(),
             is_submitting: self.state().is_submitting(),
             owed,
@@ -330,18 +338,8 @@ impl GroupDriver<'_> {
                     Built::Settled
                 }
             },
-            (Step::Send, work) => {
-                if let Some((item, _)) = work.first_item()
-                    && run.uploaded.take() != Some(item.id)
-                    && item.message.is_empty()
-                    && !item.files().is_empty()
-                {
-                    return Ok(Planned::Upload(item.id));
-                }
-                return Ok(work
-                    .encrypt_first_item(self.me())?
-                    .map_or(Planned::Finished(Flow::Next), Planned::Send));
-            }
+            (Step::Send, work) => return self.plan_message(work, None, run),
+            (Step::FallBack, work) => return self.plan_fallback(work, run),
             (Step::Jitter, work) => {
                 let until = run.jitter_until.map_or_else(|| self.draw_jitter(work), Ok)?;
                 run.jitter_until = Some(until);
@@ -353,9 +351,28 @@ impl GroupDriver<'_> {
             }
             (Step::Blocked(Blocked::Leaving), _) => return Err(Error::Leaving),
             (Step::Blocked(Blocked::RemovalsFirst), _) => return Err(Error::RemovalsFirst),
+            (Step::Blocked(Blocked::GatewayIsBehind), _) => {
+                return Err(demls::gateway_is_behind("a change of the group has to build on it"));
+            }
             (step, _) => return Ok(Planned::Other(step.clone())),
         };
         Ok(Planned::Finished(self.after_building(built, run)))
+    }
+
+    pub(super) fn plan_message(
+        &self,
+        work: &mut Work<'_>,
+        fallback: Option<StateId>,
+        run: &mut Run,
+    ) -> Result<Planned, Error> {
+        if let Some((item, _)) = work.first_item()
+            && run.uploaded.take() != Some(item.id)
+            && item.message.is_empty()
+            && !item.files().is_empty()
+        {
+            return Ok(Planned::Upload(item.id));
+        }
+        Ok(work.encrypt_first_item(fallback, self.me())?.map_or(Planned::Finished(Flow::Next), Planned::Send))
     }
 
     pub(super) fn after_building(&self, built: Built, run: &mut Run) -> Flow {

@@ -68,6 +68,8 @@ struct Progress {
     /// All entries from before the subscription were delivered.
     caught_up: bool,
     mode: Mode,
+    /// It stays open after catching up.
+    is_following: bool,
     /// The value of [`membership`] when the subscription began.
     membership: Option<u64>,
 }
@@ -80,7 +82,12 @@ fn membership(record: &GroupRecord) -> Option<u64> {
 
 impl Progress {
     fn new(record: &GroupRecord) -> Self {
-        Progress { caught_up: false, mode: Mode::Ordered, membership: membership(record) }
+        Progress {
+            caught_up: false,
+            mode: Mode::Ordered,
+            is_following: false,
+            membership: membership(record),
+        }
     }
 }
 
@@ -325,6 +332,7 @@ impl GroupDriver<'_> {
         self.learn_provenance().await?;
         let record = self.record()?;
         let (mut progress, request) = (Progress::new(&record), self.subscription(record)?);
+        progress.is_following = true;
         let mut stream = self.subscribe_shared(handle, request).await?;
         loop {
             let first = tokio::select! {
@@ -364,7 +372,7 @@ impl GroupDriver<'_> {
                 }
                 Ok(Some(StreamEvent::ModeChange(change))) => {
                     progress.mode = change.mode();
-                    self.report_mode(change.mode());
+                    self.report_mode(change.mode(), progress.is_following);
                 }
                 Ok(Some(StreamEvent::CaughtUp(_))) => caught_up = true,
                 // The error that follows has the same information.

@@ -193,10 +193,7 @@ impl GroupDriver<'_> {
                 self.with_branches(|work| {
                     demls::owe(work, &first.owed_leaf_indices)?;
                     // The member to be removed has the keys of the state in which the message was encrypted.
-                    work.outbox
-                        .iter_mut()
-                        .filter(|own| own.message == item.message)
-                        .for_each(OutboxItem::forget_message);
+                    forget_encryption(&mut work.outbox, item);
                     Ok(())
                 })?;
                 return Ok(Flow::Setback(None));
@@ -218,13 +215,10 @@ impl GroupDriver<'_> {
             return Ok(if run.gaps == 1 { Flow::Next } else { Flow::Setback(None) });
         }
         if is_for_due_leaf(&error) {
-            self.with(|work| {
-                work.outbox
-                    .iter_mut()
-                    .filter(|own| own.message == item.message)
-                    .for_each(OutboxItem::forget_message);
-                Ok(())
-            })?;
+            self.forget_encryption(item)?;
+            if self.is_gateway_behind() {
+                return Err(demls::gateway_is_behind("another member has to remove a revoked device there"));
+            }
             self.note_revoked();
             (run.log, run.is_revocation_unanswered) = (Log::Stale, false);
             let is_again = std::mem::replace(&mut run.was_refused_for_due, true);
@@ -233,8 +227,9 @@ impl GroupDriver<'_> {
         if is_state_mismatch(&error) {
             self.refresh().await?;
             run.log = Log::Fresh;
-            if !self.with(|work| work.make_again(item, error.reason))? {
-                self.require_uploadable(item.state_id(), &error).await?;
+            if Box::pin(self.find_gateway_behind(item.state_id(), &error)).await? {
+                self.forget_encryption(item)?;
+            } else if !self.with(|work| work.make_again(item, error.reason))? {
                 return Ok(Flow::Setback(error.retry_after));
             }
             Tally::count(&self.tally().renewed);
@@ -254,4 +249,16 @@ impl GroupDriver<'_> {
         }
         Err(error.into())
     }
+
+    fn forget_encryption(&self, item: &OutboxItem) -> Result<(), Error> {
+        self.with(|work| {
+            forget_encryption(&mut work.outbox, item);
+            Ok(())
+        })
+    }
+}
+
+/// The item has to be encrypted again, unless that has happened meanwhile.
+fn forget_encryption(outbox: &mut [OutboxItem], item: &OutboxItem) {
+    outbox.iter_mut().filter(|own| own.message == item.message).for_each(OutboxItem::forget_message);
 }

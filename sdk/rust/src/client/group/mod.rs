@@ -10,6 +10,7 @@ mod create;
 mod deletion;
 mod dormant;
 mod drive;
+mod fallback;
 mod follow;
 mod gaps;
 mod invite;
@@ -123,6 +124,8 @@ struct GroupState {
     /// The group was read from the file, which may be an old copy. The log is read before anything is
     /// encrypted.
     is_unchecked: AtomicBool,
+    /// The gateway lacked this client's state when it was last asked, and could not get it.
+    is_gateway_behind: AtomicBool,
 }
 
 impl GroupState {

@@ -140,8 +140,9 @@ impl GroupDriver<'_> {
         self.catch_up_or_resync().await
     }
 
-    pub(super) fn report_mode(&self, mode: Mode) {
-        if matches!(mode, Mode::Ordered | Mode::Forked) {
+    /// Every subscription is told if the group is forked. For a single read that is no news, and would end the pause of the loop that reads.
+    pub(super) fn report_mode(&self, mode: Mode, is_following: bool) {
+        if mode == Mode::Ordered || (mode == Mode::Forked && is_following) {
             self.decided();
         }
         if mode == Mode::Ordered {

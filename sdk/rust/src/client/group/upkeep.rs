@@ -11,7 +11,10 @@ use crate::{
     client::Client,
     error::Error,
     groups::common::identity::KEY_PACKAGE_LIFETIME,
-    limits::{FIRST_UPDATE_SPREAD, LARGE_GROUP_MEMBERS, UPKEEP_INTERVAL},
+    limits::{
+        FIRST_UPDATE_SPREAD, LARGE_GROUP_MEMBERS, LONGEST_LEASE, MAX_UNSTABLE_EPOCHS_FOR_ROTATION,
+        UPKEEP_INTERVAL,
+    },
     runtime::sleep,
     store::{Status, outlines::Outline},
 };
@@ -56,7 +59,7 @@ impl KeyPolicy {
 impl Client {
     /// Rotates this client's keys in a group if they are old, or if it joined a large group a while ago and
     /// has not committed since. A running client does this automatically. In a DeMLS group, rotation is
-    /// postponed while the gateway has no quorum.
+    /// postponed while the gateway has no quorum, and for up to a year while another gateway is 300 epochs behind.
     pub async fn renew_old_keys(&self, group: &GroupId) -> Result<(), Error> {
         self.driver(group).renew_keys().await.map(drop)
     }
@@ -98,6 +101,14 @@ impl GroupDriver<'_> {
         if now - since >= self.keys().longest_ms(&public) || first_update == Some(Duration::ZERO) {
             // A commit on a branch would most likely lose, and be made again.
             if record.may_branch() && Box::pin(self.read_branches()).await? != Some(Mode::Ordered) {
+                return Ok(None);
+            }
+            // The cluster would evict an absent site that is too many epochs behind.
+            let may_wait = now - since < self.keys().longest_ms(&public) + LONGEST_LEASE.as_millis() as u64;
+            if record.may_branch()
+                && may_wait
+                && self.with_branches(|work| Ok(work.unstable_epochs()))? >= MAX_UNSTABLE_EPOCHS_FOR_ROTATION
+            {
                 return Ok(None);
             }
             return Box::pin(self.update()).await.map(|_| None);

@@ -38,12 +38,8 @@ impl GroupDriver<'_> {
         }
     }
 
-    /// Explains the `refusal` of a submission that was made in `state`: fails if the gateway lacks that state because it denies the upload
-    /// of a commit that leads to it. Submitting again cannot help until the branch arrives another way, which can take weeks.
-    pub(super) async fn require_uploadable(&self, state: StateId, refusal: &CallError) -> Result<(), Error> {
-        if refusal.reason != Some(pb::Reason::BranchGap) {
-            return Ok(());
-        }
+    /// Whether the gateway denies the upload of a commit that leads to `state`.
+    pub(super) async fn denies_upload(&self, state: StateId) -> Result<bool, Error> {
         let body = |id: &EntryId| self.with_store(|store| branch_entries::body(store.db(), self.group, id));
         let (mut path, mut next) = (Vec::new(), Some(EntryId::from(state)));
         while let Some(id) = next.filter(|_| path.len() < BRANCH_IDS) {
@@ -53,16 +49,14 @@ impl GroupDriver<'_> {
         }
         let missing = self.offer(path.iter().copied()).await?.missing;
         let oldest = path.iter().rfind(|id| missing.contains(&id.to_bytes()));
-        let Some(commit) = oldest.map(body).transpose()?.flatten() else { return Ok(()) };
+        let Some(commit) = oldest.map(body).transpose()?.flatten() else { return Ok(false) };
         let request = UploadBranchEntriesRequest { group_id: self.group.to_bytes(), entries: vec![commit] };
         match self.transport().upload_branch_entries(request).await {
             Err(denial) if denial.reason == Some(pb::Reason::PermissionDenied) => {
                 tracing::debug!(%denial, "the gateway denies the upload of a commit");
-                let message = "this client is on a branch that this gateway cannot verify; use the gateway where the \
-                               branch was made, or try again when that gateway has reconnected";
-                Err(CallError::refused(refusal.code, pb::Reason::BranchGap, message).into())
+                Ok(true)
             }
-            _ => Ok(()),
+            _ => Ok(false),
         }
     }
 
@@ -72,6 +66,7 @@ impl GroupDriver<'_> {
         }
         let mut uploaded = self.record()?.fork.and_then(|fork| fork.uploaded);
         let (mut after, mut is_whole) = (uploaded.map_or(0, |uploaded| uploaded.arrival), true);
+        let mut withholds = false;
         loop {
             let page = self
                 .with_store(|store| branch_entries::undecided(store.db(), self.group, after, BRANCH_IDS))?;
@@ -84,7 +79,7 @@ impl GroupDriver<'_> {
             }
             let Some(last) = page.last() else { return Ok(()) };
             after = last.arrival;
-            is_whole &= self.upload_missing(&page, answer).await?;
+            is_whole &= self.upload_missing(&page, answer, &mut withholds).await?;
             if let Some(gateway) = gateway.filter(|_| is_whole) {
                 let uploaded = Some(Uploaded { gateway, arrival: after });
                 self.with_record(|record| record.fork.iter_mut().for_each(|fork| fork.uploaded = uploaded))?;
@@ -106,11 +101,13 @@ impl GroupDriver<'_> {
             .await
     }
 
-    /// Returns whether the gateway has all of `page` now.
+    /// Returns whether the gateway has all of `page` now. Once the client `withholds` a message, it withholds all later ones, because they
+    /// may answer it.
     async fn upload_missing(
         &self,
         page: &[Undecided],
         answer: OfferBranchEntriesResponse,
+        withholds: &mut bool,
     ) -> Result<bool, Error> {
         if answer.missing.is_empty() {
             return Ok(true);
@@ -128,8 +125,8 @@ impl GroupDriver<'_> {
             // The log may have recorded it meanwhile.
             let body = self.with_store(|store| branch_entries::body(store.db(), self.group, &known.id))?;
             let Some(entry) = body else { continue };
-            if !known.is_commit && ahead.contains(&(entry.author.to_vec(), known.epoch)) {
-                is_whole = false;
+            if !known.is_commit && (*withholds || ahead.contains(&(entry.author.to_vec(), known.epoch))) {
+                (*withholds, is_whole) = (true, false);
                 continue;
             }
             if bytes + entry.encoded_len() > UPLOAD_BRANCH_BYTES {

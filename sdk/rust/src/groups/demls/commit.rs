@@ -23,14 +23,14 @@ use crate::{
     store::{Pending, PendingKind, Resolution, branch_entries::KnownEntry},
 };
 
-/// Builds a commit that does what is left of `draft` in the state that this client stands in. Returns the state that it leads to, or
-/// nothing if there is nothing left to do.
+/// Builds a commit that does what is left of `draft` in the state `current`. Returns the state that it leads to, or nothing if there is
+/// nothing left to do.
 pub(crate) fn build_commit(
     work: &mut BranchWork<'_>,
+    current: StateId,
     draft: &Draft,
     me: &Identity,
 ) -> Result<Option<StateId>, Error> {
-    let current = work.active()?;
     let mut opened = work.open(&current)?;
     let Some(plan) = Plan::make(work.crypto, opened.mls(), &work.record, draft, me)? else {
         return Ok(None);

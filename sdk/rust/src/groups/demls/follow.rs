@@ -62,6 +62,10 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
         }
         Item::Mark(Mark::Side { ids, .. }) => {
             let commits = work.commits_on_side(entry, ids)?;
+            // With private handshakes, the cluster owes no removal.
+            if work.record.has_unverified_leaves() {
+                work.leave_fallback(None)?;
+            }
             put_aside(work, entry, ids, recorded, me)?;
             commits.iter().try_for_each(|commit| work.note_backlog_of_lost(commit, entry.seq))?;
             work.owe(&followed.owed_leaves)?;
@@ -493,8 +497,17 @@ impl BranchWork<'_> {
         })
     }
 
+    /// How many commits the log has after its stable position, which the slowest gateway has acknowledged. A client that has joined since
+    /// counts every entry as one.
+    pub(crate) fn unstable_epochs(&self) -> u64 {
+        match self.head_at(self.fork.stable) {
+            Some(stable) => self.record.epoch.saturating_sub(self.epoch_of(&stable)),
+            None => self.record.seq.saturating_sub(self.fork.stable).min(self.record.epoch),
+        }
+    }
+
     /// The canonical state after an entry, if this client knows it.
-    fn head_at(&self, position: u64) -> Option<StateId> {
+    pub(super) fn head_at(&self, position: u64) -> Option<StateId> {
         let canonical = self.nodes.values().filter_map(|node| {
             let verdict = node.verdict.filter(|verdict| !verdict.dead && verdict.seq <= position)?;
             Some((verdict.seq, node.id.as_state()))

@@ -7,6 +7,7 @@ mod backlog;
 mod branch;
 mod commit;
 mod create;
+mod fallback;
 mod follow;
 mod former;
 mod history;
@@ -15,6 +16,7 @@ mod late_removals;
 mod lost_additions;
 mod names;
 mod process;
+mod readers;
 mod repair;
 mod send;
 #[cfg(test)]
@@ -25,9 +27,11 @@ pub(crate) use self::{
     branch::learn,
     commit::{answered_provisionally, build_commit},
     create::create,
+    fallback::{Fallback, gateway_is_behind},
     follow::{Followed, apply},
     join::{join_external, join_welcome},
     late_removals::late_removals,
+    readers::Obstacle,
     repair::{owe, owed_removals},
     send::{answered, encrypt},
     work::{BranchWork, OpenStates},

@@ -4,7 +4,7 @@ use concordat_proto::{
     gateway::v1::submit_response::Outcome,
     log::v1::{Accepted, OnSide},
 };
-use group_log::ClientId;
+use group_log::{ClientId, StateId};
 
 use super::{branch::on_branch, follow::conclude, history::Recorded, process::Made, work::BranchWork};
 use crate::{
@@ -14,9 +14,14 @@ use crate::{
     store::{OutboxItem, OutboxKind, Verdict, branch_entries::KnownEntry},
 };
 
-/// Makes the message of the outbox item `id`, or makes it again in the state that this client stands in.
-pub(crate) fn encrypt(work: &mut BranchWork<'_>, id: u64, me: &Identity) -> Result<(), Error> {
-    let current = work.active()?;
+/// Encrypts the outbox item `id` in this client's state, or in a [`fallback`](super::fallback) state.
+pub(crate) fn encrypt(
+    work: &mut BranchWork<'_>,
+    id: u64,
+    fallback: Option<StateId>,
+    me: &Identity,
+) -> Result<(), Error> {
+    let current = fallback.unwrap_or(work.active()?);
     let mut opened = work.open(&current)?;
     let epoch = opened.mls().epoch().as_u64();
     let Some(index) = work.outbox.iter().position(|item| item.id == id) else { return Ok(()) };

@@ -220,7 +220,7 @@ fn a_crash_anywhere_while_branches_are_brought_together_changes_nothing() {
 }
 
 #[test]
-fn a_member_whose_branch_the_gateway_denies_is_told_so_and_keeps_its_message() {
+fn a_member_whose_branch_the_gateway_denies_sends_in_the_log_and_commits_later() {
     at_three_sites(async |service| {
         // With private handshakes, only its author can upload a commit.
         let options = Options { private_handshakes: true, ..impatient() };
@@ -229,11 +229,12 @@ fn a_member_whose_branch_the_gateway_denies_is_told_so_and_keeps_its_message() {
         service.split(&[0, 0, 1], Some(0)).await;
         assert!(is_provisional(&cy.update(group).await.unwrap()));
         assert!(dan.sync(group).await.unwrap().provisional);
-        *dan.transport.site.lock() = 0;
-        for error in [dan.send(group, "ashore").await.unwrap_err(), dan.update(group).await.unwrap_err()] {
-            assert!(error.to_string().contains("use the gateway where the branch was made"), "{error}");
-        }
-        heal_and_check(service, group, &members).await;
+        dan.move_to(0);
+        dan.send(group, "ashore").await.unwrap();
+        let error = dan.update(group).await.unwrap_err();
+        assert!(error.to_string().contains("use another gateway"), "{error}");
+        ann.sync(group).await.unwrap();
         assert_eq!(texts(ann, group), ["ashore"]);
+        heal_and_check(service, group, &members).await;
     });
 }

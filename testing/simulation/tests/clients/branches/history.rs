@@ -354,6 +354,54 @@ fn routine_key_renewals_wait_for_the_quorum() {
     });
 }
 
+/// A client whose keys are due for rotation after an hour on `clock`.
+fn rotating_hourly(service: &Service, name: &str, clock: &ManualClock) -> Member {
+    let (mut store, mut keys) = (Store::in_memory().unwrap(), KeyPolicy::default());
+    Identity::create(&mut store, id(name), DEFAULT_CIPHERSUITE).unwrap();
+    keys.renew_after = Duration::from_secs(3600);
+    let (transport, rng, clock) = (service.transport(name, 0), service.rng.fork(), Arc::new(clock.clone()));
+    let client = Client::with_key_policy(store, transport.clone(), Options::default(), rng, keys, clock);
+    Member { client: client.unwrap(), transport }
+}
+
+#[test]
+fn routine_key_renewals_evict_no_gateway() {
+    at_three_sites(async |service| {
+        let clock = ManualClock::at_ms(SystemClock.now_ms());
+        let members = [rotating_hourly(service, "ann", &clock), service.open("bob", 2, Options::default())];
+        let group = &gather(&members, NewGroup { kind: GroupKind::Demls, ..NewGroup::default() }).await;
+        let (ann, cy) = (&members[0], rotating_hourly(service, "cy", &clock));
+        cy.publish_key_packages().await.unwrap();
+        service.stable(group).await;
+        let first = ann.sync(group).await.unwrap().epoch;
+        let rotates_after = async |member: &Member, hours: u64| {
+            let before = member.sync(group).await.unwrap().epoch;
+            clock.advance_ms(hours * 3_600_000);
+            member.renew_old_keys(group).await.unwrap();
+            member.group(group).unwrap().epoch > before
+        };
+
+        service.split(&[0, 0, 1], Some(0)).await;
+        let mut rotations = 0;
+        while rotates_after(ann, 1).await {
+            rotations += 1;
+            assert!(rotations <= 300);
+        }
+        assert_eq!(rotations, 300);
+        ann.update(group).await.unwrap();
+        assert_eq!(ann.group(group).unwrap().epoch, first + 301, "an explicit update is not delayed");
+        ann.invite(group, &[id("cy")]).await.unwrap();
+        cy.join_waiting(QUIET).await.unwrap();
+        assert!(!rotates_after(&cy, 2).await, "a new member has not seen the earlier commits");
+        assert!(!rotates_after(ann, 364 * 24).await);
+        assert!(rotates_after(ann, 24).await, "no lease lasts longer");
+
+        service.heal().await;
+        service.stable(group).await;
+        assert!(rotates_after(ann, 1).await && rotates_after(&cy, 1).await);
+    });
+}
+
 #[test]
 fn a_client_that_cannot_publish_key_packages_still_joins_and_reads() {
     simulate(async |service| {
@@ -403,6 +451,29 @@ fn an_answer_does_not_overtake_its_question_at_another_gateway() {
         dan.send(group, "answer").await.unwrap();
         heal_and_check(service, group, &members).await;
         assert_one_history(&members, group, &["question", "answer"]);
+    });
+}
+
+#[test]
+fn an_answer_is_not_uploaded_to_a_gateway_that_cannot_take_its_question() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy", "dan"]).await;
+        let ([_, bob, cy, dan], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 1, 0], Some(0)).await;
+        dan.send(group, "not in the log of Bob's gateway").await.unwrap();
+        dan.sync(group).await.unwrap();
+        service.split(&[0, 1, 2], Some(0)).await;
+        dan.send(group, "question").await.unwrap();
+        cy.sync(group).await.unwrap();
+        cy.send(group, "answer").await.unwrap();
+        dan.sync(group).await.unwrap();
+        dan.move_to(1);
+        dan.sync(group).await.unwrap();
+        bob.sync(group).await.unwrap();
+        assert_eq!(texts(bob, group), [""; 0]);
+        service.split(&[0, 0, 2], Some(0)).await;
+        heal_and_check(service, group, &members).await;
+        assert_one_history(&members, group, &["not in the log of Bob's gateway", "question", "answer"]);
     });
 }
 

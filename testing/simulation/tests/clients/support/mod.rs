@@ -12,7 +12,9 @@ use mls_client::{Client, ClientId, GroupId, GroupView, NewGroup, Options};
 
 pub(crate) use self::{
     partitions::SITES,
-    process::{seed, simulate, simulate_seeds, simulate_shards, simulate_with_a_site},
+    process::{
+        seed, simulate, simulate_seeds, simulate_seeds_with_a_site, simulate_shards, simulate_with_a_site,
+    },
     service::{DATA_SHARD, Member, Service},
     transport::{Far, FaultyTransport},
 };

@@ -30,9 +30,13 @@ pub(crate) fn simulate_shards(data_shards: u32, test: impl AsyncFnOnce(&Service)
 
 /// The same behind three gateways, of which the last has a lease: it queues all messages, and reports handshakes ahead of them.
 pub(crate) fn simulate_with_a_site(test: impl AsyncFnOnce(&Service)) {
+    simulate_seeds_with_a_site(1, 1, test);
+}
+
+pub(crate) fn simulate_seeds_with_a_site(first: u64, seeds: u64, test: impl AsyncFnOnce(&Service)) {
     let (away, keeping) = (Duration::from_secs(30 * 24 * 3600), RetentionConfig::for_site());
     let sites = Sites { gateways: vec![vec![SITES as u64]], away, keeping, ..Sites::default() };
-    simulate_cluster(SITES as u64, 1, sites, 1, 1, test);
+    simulate_cluster(SITES as u64, 1, sites, first, seeds, test);
 }
 
 /// The first seed of a randomized test.

@@ -54,7 +54,9 @@ impl Work<'_> {
     ) -> Result<Option<StateId>, Error> {
         let built = match self {
             Work::Single(work) => mls::build_commit(work, draft, me),
-            Work::Branching(work) => demls::build_commit(work, draft, me),
+            Work::Branching(work) => {
+                work.active().and_then(|state| demls::build_commit(work, state, draft, me))
+            }
         };
         let keeps_keys = match self {
             Work::Single(work) => work

@@ -1,7 +1,7 @@
 //! The outbox of a group: queueing and encrypting its items, and applying the gateway's responses.
 
 use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
-use group_log::{ClientId, person::person_of};
+use group_log::{ClientId, StateId, person::person_of};
 use openmls::prelude::Member;
 use rusqlite::Connection;
 
@@ -23,9 +23,13 @@ use crate::{
 };
 
 impl Work<'_> {
-    /// The next item of the outbox, encrypted in the state that this client acts in unless it is encrypted already. `None` if there is none,
-    /// or if the outbox has changed instead.
-    pub(crate) fn encrypt_first_item(&mut self, me: &Identity) -> Result<Option<OutboxItem>, Error> {
+    /// The next item of the outbox, encrypted in this client's state or the `fallback` unless it is encrypted already. `None` if there is
+    /// none, or if the outbox has changed instead.
+    pub(crate) fn encrypt_first_item(
+        &mut self,
+        fallback: Option<StateId>,
+        me: &Identity,
+    ) -> Result<Option<OutboxItem>, Error> {
         let Some((item, _)) = self.first_item() else { return Ok(None) };
         let id = item.id;
         if item.message.is_empty() {
@@ -35,7 +39,7 @@ impl Work<'_> {
             }
             match self {
                 Work::Single(work) => mls::encrypt(work, id, me)?,
-                Work::Branching(work) => demls::encrypt(work, id, me)?,
+                Work::Branching(work) => demls::encrypt(work, id, fallback, me)?,
             }
         }
         Ok(self.outbox.iter().find(|item| item.id == id).cloned())

@@ -35,7 +35,7 @@ fn files_of_versions_4_to_7_can_send_and_erase_used_secrets() {
                 let mut work = Work::load(db, &crypto, &group, None)?.unwrap();
                 work.outbox.clear();
                 work.enqueue(b"hello".to_vec(), None)?;
-                work.encrypt_first_item(&me)?;
+                work.encrypt_first_item(None, &me)?;
                 work.save(db)
             };
             store.transaction(encrypt).unwrap();

@@ -1,0 +1,114 @@
+//! The steps at a gateway that lacks this client's state.
+
+use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
+
+use concordat_proto::{gateway::v1::Mode, log::v1::Reason};
+use group_log::{EntryId, StateId};
+
+use super::{
+    GroupDriver,
+    drive::{Flow, Planned, Run},
+};
+use crate::{
+    error::Error,
+    groups::{
+        common::work::Work,
+        demls::{self, Fallback, Obstacle},
+    },
+    intents::{GatewayState, Step},
+    limits::{BRANCH_IDS, GAP_ATTEMPTS},
+    model::CallError,
+};
+
+impl GroupDriver<'_> {
+    pub(super) fn gateway_state(&self, work: &Work<'_>, run: &Run) -> Result<GatewayState, Error> {
+        // After a restart, only the last message shows that this client may have sent in a fallback state.
+        let may_have_fallen_back = || match work {
+            Work::Branching(work) if !run.has_compared && !work.outbox.is_empty() => {
+                work.removals_behind_last_message().map(|removals| !removals.is_empty())
+            }
+            _ => Ok(false),
+        };
+        Ok(match (self.is_gateway_behind(), &run.fallback) {
+            (true, Some(_)) => GatewayState::Behind,
+            (false, _) if !may_have_fallen_back()? => GatewayState::Current,
+            _ => GatewayState::WasBehind,
+        })
+    }
+
+    pub(super) fn is_gateway_behind(&self) -> bool {
+        self.state().is_gateway_behind.load(Relaxed)
+    }
+
+    /// Explains the `refusal` of a submission that was made in `state`, after the client has uploaded what it could. Returns whether the
+    /// gateway lacks that state until a partition ends, which can take weeks. A gateway that only lags behind is waited for.
+    pub(super) async fn find_gateway_behind(
+        &self,
+        state: StateId,
+        refusal: &CallError,
+    ) -> Result<bool, Error> {
+        if refusal.reason != Some(Reason::BranchGap)
+            || self.record()?.stands_in() != Some(state)
+            || self.offer([state.into()]).await?.missing.is_empty()
+        {
+            return Ok(false);
+        }
+        let is_behind = self.denies_upload(state).await? || self.read_branches().await? == Some(Mode::Forked);
+        self.state().is_gateway_behind.store(is_behind, Relaxed);
+        Ok(is_behind)
+    }
+
+    /// The step that asks which commits the gateway has.
+    pub(super) async fn compare_commits(&self, run: &mut Run) -> Result<Flow, Error> {
+        let (known, current) = self.with_branches(|work| Ok((work.known_commits(), work.active()?)))?;
+        let (commits, log_seq) = self.held_by_gateway(&known).await?;
+        let is_behind = !commits.contains(&current.into());
+        if is_behind {
+            let state = self.with_branches(|work| Ok(work.fallback_state(&commits, log_seq)))?;
+            let state = state.ok_or_else(|| demls::gateway_is_behind(Obstacle::NoCommonState))?;
+            let own = self.with_branches(|work| work.own_messages_in(&state))?;
+            let skips_keys = self.held_by_gateway(&own).await?.0.len() < own.len();
+            run.fallback = Some(Fallback { state, skips_keys });
+        }
+        let next = run.fallback.filter(|_| is_behind).map(|fallback| fallback.state);
+        self.with_branches(|work| work.leave_fallback(next))?;
+        self.state().is_gateway_behind.store(is_behind, Relaxed);
+        run.has_compared = true;
+        Ok(Flow::Next)
+    }
+
+    /// Those of these entries that the gateway has, and the end of its log.
+    async fn held_by_gateway(&self, ids: &[EntryId]) -> Result<(BTreeSet<EntryId>, u64), Error> {
+        let (mut held, mut log_seq) = (BTreeSet::new(), 0);
+        for page in ids.chunks(BRANCH_IDS) {
+            let response = self.offer(page.iter().copied()).await?;
+            let missing: BTreeSet<_> = response.missing.into_iter().collect();
+            held.extend(page.iter().filter(|id| !missing.contains(&id.as_bytes()[..])));
+            log_seq = response.log_seq;
+        }
+        Ok((held, log_seq))
+    }
+
+    /// Encrypts the next message in the fallback state, or builds the commit that has to precede it there.
+    pub(super) fn plan_fallback(&self, work: &mut Work<'_>, run: &mut Run) -> Result<Planned, Error> {
+        let Some(fallback @ Fallback { state, .. }) = run.fallback.take() else {
+            return Ok(Planned::Finished(Flow::Next));
+        };
+        // The message may follow others that this gateway cannot get.
+        run.gaps = GAP_ATTEMPTS;
+        if work.first_item().is_none_or(|(item, _)| !item.message.is_empty()) {
+            return self.plan_message(work, None, run);
+        }
+        let Some(draft) = work.branching()?.commit_before_message(fallback, self.client_id())? else {
+            return self.plan_message(work, Some(state), run);
+        };
+        match work.record.pending.as_ref().map(|pending| (pending.parent(), pending.state_id())) {
+            Some((parent, _)) if parent == state => return Ok(Planned::Other(Step::Submit)),
+            Some((_, other)) => work.set_aside(other)?,
+            None => {}
+        }
+        demls::build_commit(work.branching()?, state, &draft, self.me())?;
+        work.record.date_pending(self.now_ms());
+        Ok(Planned::Other(Step::Submit))
+    }
+}
