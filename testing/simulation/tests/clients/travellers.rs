@@ -303,17 +303,39 @@ fn a_removal_that_a_traveller_has_read_holds_wherever_they_go_next() {
         drop(members.remove(0));
         members.insert(0, service.open("tom", next, options));
         let [tom, _, cid, dee] = &members[..] else { unreachable!() };
-        let sent = tom.send(group, "secret").await;
-        if next == SHIP {
-            assert_waits(sent, "not decided")
-        } else {
-            _ = sent.unwrap()
-        }
+        assert_waits(tom.send(group, "secret").await, if next == SHIP { "not decided" } else { "removals" });
         dee.move_to(next);
         finish(dee, group).await;
         heal(service, group, &members).await;
         assert_eq!(count(dee, group, "secret"), 0);
         assert!(count(cid, group, "secret") > 0);
+    });
+}
+
+#[test]
+fn a_removal_holds_for_a_traveller_who_has_only_read_its_repetition() {
+    simulate_with_a_site(async |service| {
+        let names = ["ann", "bob", "cid", "tom", "uma"];
+        let (members, group) = story_with(service, &names, impatient()).await;
+        let ([ann, bob, _, tom, uma], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 1, 2], Some(0)).await;
+        sleep(Duration::from_secs(60)).await;
+        for _ in 0..2 {
+            bob.update(group).await.unwrap();
+        }
+        uma.move_to(SHORE);
+        uma.update(group).await.unwrap();
+        ann.remove(group, &[id("cid")]).await.unwrap();
+        tom.move_to(SHORE);
+        tom.sync(group).await.unwrap();
+        for traveller in [tom, uma] {
+            traveller.move_to(SHIP);
+            traveller.send(group, "aboard").await.unwrap();
+        }
+        uma.move_to(OFFICE);
+        assert_waits(uma.send(group, "secret").await, "not decided");
+        heal_and_check(service, group, &members).await;
+        assert_eq!(texts(&members[2], group), [""; 0]);
     });
 }
 

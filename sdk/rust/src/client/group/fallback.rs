@@ -70,8 +70,6 @@ impl GroupDriver<'_> {
             let skips_keys = self.held_by_gateway(&own).await?.0.len() < own.len();
             run.fallback = Some(Fallback { state, skips_keys });
         }
-        let next = run.fallback.filter(|_| is_behind).map(|fallback| fallback.state);
-        self.with_branches(|work| work.leave_fallback(next))?;
         self.state().is_gateway_behind.store(is_behind, Relaxed);
         run.has_compared = true;
         Ok(Flow::Next)

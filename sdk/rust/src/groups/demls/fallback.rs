@@ -111,13 +111,15 @@ impl BranchWork<'_> {
         })?
     }
 
-    /// The removals of undecided commits that this client has read, and that do not precede `state`.
+    /// The removals of undecided commits that this client has read, and that do not precede `state`. They lapse with their states when their
+    /// gateway is evicted, because it may never report them.
     fn undecided_removals(&self, state: &StateId) -> impl Iterator<Item = &Removal> {
         let line: BTreeSet<_> = self.line(state).collect();
         self.fork.removals.iter().filter(move |removal| {
             let commit = StateId(removal.commit);
-            !(removal.was_owed || removal.is_undone || line.contains(&commit))
+            !(removal.is_undone || line.contains(&commit))
                 && self.nodes.get(&commit).is_some_and(|node| node.processed && node.verdict.is_none())
+                && self.states.contains(&commit)
                 && self.additions_after(removal).next().is_none()
         })
     }
@@ -142,14 +144,12 @@ impl BranchWork<'_> {
         Ok(removals)
     }
 
-    /// This client goes on in its own state, or in the fallback state `next`. Like a member who has left the branch of its last message, it
-    /// has to repeat the removals there.
-    pub(crate) fn leave_fallback(&mut self, next: Option<StateId>) -> Result<(), Error> {
-        let mut removals = self.removals_behind_last_message()?;
-        removals.retain(|removal| next.is_none_or(|next| !self.descends(&next, &StateId(removal.commit))));
-        let commits: Vec<_> = removals.iter().map(|removal| EntryId(removal.commit)).collect();
-        self.fork.keep_late_removals(&commits, |removal| removals.contains(removal));
-        Ok(())
+    /// Whether one of those holds back messages in this client's own state. It does not repeat them, because that would withdraw an
+    /// invitation that may have followed on their branch.
+    pub(super) fn awaits_removal(&self) -> Result<bool, Error> {
+        let removals = self.removals_behind_last_message()?;
+        Ok(!removals.is_empty()
+            && self.look(|mls| removals.iter().any(|of| self.is_due(mls, &of.by, &of.member)))?)
     }
 
     fn knowledge(&self, fallback: &StateId) -> Result<Knowledge, Error> {
@@ -161,16 +161,20 @@ impl BranchWork<'_> {
 
         let is_newer = |commit: &StateId| own.contains(commit) && !shared.contains(commit);
         let removals = self.fork.removals.iter().filter(|removal| is_newer(&StateId(removal.commit)));
+        let removed: BTreeSet<_> = removals.map(|removal| removal.member.0.clone()).collect();
         let older: BTreeSet<_> = self.line(fallback).take_while(|state| !own.contains(state)).collect();
         let additions = self.fork.additions.iter().filter(|added| older.contains(&StateId(added.commit)));
-        let undecided = self.undecided_removals(fallback).chain(&self.fork.late_removals);
+        // Another member's repetition may be all that this client knows of a removal in the log.
+        let is_news = |removal: &&Removal| !(removal.was_owed && removed.contains(&removal.member.0));
+        let undecided = self.undecided_removals(fallback).filter(is_news).chain(&self.fork.late_removals);
+        let undecided = undecided.map(|removal| removal.member.0.clone()).collect();
         let (members, banned) = self.look_at(&current, |mls| (staying(mls), banned(mls)))?;
         Ok(Knowledge {
             members,
             common,
-            removed: removals.map(|removal| removal.member.0.clone()).collect(),
+            removed,
             is_final: self.is_in_log(&current),
-            undecided: undecided.map(|removal| removal.member.0.clone()).collect(),
+            undecided,
             banned,
             additions: additions.map(|added| (added.by.clone(), added.invitee.clone())).collect(),
         })

@@ -63,14 +63,15 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
         Item::Mark(Mark::Side { ids, .. }) => {
             let commits = work.commits_on_side(entry, ids)?;
             // With private handshakes, the cluster owes no removal.
-            if work.record.has_unverified_leaves() {
-                work.leave_fallback(None)?;
-            }
+            let awaited = match work.record.has_unverified_leaves() {
+                true => work.removals_behind_last_message()?,
+                false => Vec::new(),
+            };
             put_aside(work, entry, ids, recorded, me)?;
             commits.iter().try_for_each(|commit| work.note_backlog_of_lost(commit, entry.seq))?;
             work.owe(&followed.owed_leaves)?;
             let unowed = work.unowed_removals(ids)?;
-            work.note_late_removals(ids, |removal| unowed.contains(removal))?;
+            work.note_late_removals(ids, |removal| unowed.contains(removal) || awaited.contains(removal))?;
             work.note_overtaken_removals(&at.state, ids, me)?;
             work.note_lost_additions(ids, me)?;
         }

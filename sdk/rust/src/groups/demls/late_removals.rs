@@ -16,8 +16,12 @@ use crate::{
 /// What this client has to do about late removals before it sends, and whom they name. If the roles do not let it remove them, it waits for
 /// a member who may.
 pub(crate) fn late_removals(work: &BranchWork<'_>, me: &[u8]) -> Result<(Removals, Vec<MemberId>), Error> {
-    if work.record.status != Status::Active || work.record.leaving || work.fork.late_removals.is_empty() {
+    if work.record.status != Status::Active || work.record.leaving {
         return Ok((Removals::None, Vec::new()));
+    }
+    let otherwise = if work.awaits_removal()? { Removals::Wait } else { Removals::None };
+    if work.fork.late_removals.is_empty() {
+        return Ok((otherwise, Vec::new()));
     }
     let opened = work.open(&work.active()?)?;
     let due: Vec<_> = work
@@ -29,7 +33,7 @@ pub(crate) fn late_removals(work: &BranchWork<'_>, me: &[u8]) -> Result<(Removal
     let remove: Vec<_> = due.iter().map(|late| late.member.clone()).filter(|member| member.0 != me).collect();
     let intent = Intent { remove, ..Intent::default() };
     let removals = match roles::check(opened.mls(), &work.record, &intent, me) {
-        _ if intent.remove.is_empty() => Removals::None,
+        _ if intent.remove.is_empty() => otherwise,
         Ok(()) => Removals::Make,
         Err(_) => Removals::Wait,
     };
