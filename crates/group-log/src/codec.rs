@@ -170,6 +170,11 @@ impl<'a> Reader<'a> {
         Ok(Bytes::copy_from_slice(self.take(field, length as usize)?))
     }
 
+    /// Returns the bytes that have not been read.
+    pub(crate) fn rest(self) -> &'a [u8] {
+        self.0
+    }
+
     pub(crate) fn finish(self, what: &'static str) -> Result<(), DecodeError> {
         match self.0.len() {
             0 => Ok(()),

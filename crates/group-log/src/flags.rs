@@ -23,6 +23,8 @@ impl Flags {
     pub const CONTENT: Flags = Flags(16);
     /// A commit whose removals only repeat those of a losing branch, so that they withdraw no invitation.
     pub const REPEATS_REMOVALS: Flags = Flags(32);
+    /// A commit in a DeMLS group that decides nothing, and only carries out earlier decisions or revocations.
+    pub const REPAIR: Flags = Flags(64);
 
     /// Returns the union of both sets of flags.
     #[must_use]
@@ -46,6 +48,12 @@ impl Flags {
         [PREFIX, &[self.0], first.as_bytes()].concat()
     }
 
+    /// Encodes the flags as the `authenticated_data` of a [repair](Flags::REPAIR) whose author has read the log up to `position`.
+    pub fn encode_repair(self, position: u64) -> Vec<u8> {
+        // Older readers ignore flags that are followed by anything but 32 bytes.
+        [PREFIX, &[self.with(Flags::REPAIR).0], &[0; 24], &position.to_be_bytes()].concat()
+    }
+
     /// Reads the flags of a public or private MLSMessage. The message's signature covers them.
     pub fn of(message: &[u8]) -> Flags {
         parse(message).map_or(Flags::default(), |(flags, _)| flags)
@@ -55,6 +63,19 @@ impl Flags {
 /// The entry that an MLSMessage claims to repeat, if it is a resend.
 pub fn first_entry(message: &[u8]) -> Option<EntryId> {
     parse(message)?.1
+}
+
+/// The position that an MLSMessage states, if it is a [repair](Flags::REPAIR).
+pub(crate) fn repair_position(message: &[u8]) -> Option<u64> {
+    let (_, tail) = parse(message).filter(|(flags, _)| flags.has(Flags::REPAIR))?;
+    Some(tail.and_then(|tail| tail.0.last_chunk().copied()).map_or(0, u64::from_be_bytes))
+}
+
+/// Whether an MLSMessage is an external commit.
+pub(crate) fn is_external_commit(message: &[u8]) -> bool {
+    const NEW_MEMBER_COMMIT: u8 = 4;
+    let after_group_id = message.strip_prefix(&[0, 1, 0, 1]).and_then(vector);
+    after_group_id.is_some_and(|(_, rest)| rest.get(8) == Some(&NEW_MEMBER_COMMIT))
 }
 
 fn parse(message: &[u8]) -> Option<(Flags, Option<EntryId>)> {

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use super::{Delivery, Group};
 use crate::{
     access::{Freshness, Roster},
+    demls::HandshakeVersion,
     directory::Reach,
     error::GatewayError,
     limits::{DUE_BYTES_MAX, DUE_LIFETIME},
@@ -135,7 +136,7 @@ impl Due {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
     Ordered { epoch: u64, void_seq: u64, changed_seq: Option<u64> },
-    Forkable { state: StateId, handshake_seq: u64 },
+    Forkable { state: StateId, handshakes: HandshakeVersion },
 }
 
 impl From<&Roster> for Position {
@@ -256,7 +257,7 @@ impl Group {
                 }
             }
             (Self::Forkable(group), Position::Forkable { state, .. }, _) => {
-                (group.copy.membership(&state, None).await?, group.reach_without_waiting())
+                (group.copy.membership(&state).await?, group.reach_without_waiting())
             }
             _ => return Err(GatewayError::Protocol("a group has changed its kind")),
         };

@@ -340,7 +340,7 @@ impl Group {
     }
 
     /// The canonical state that the branch of `state` departs from, and the epoch of `state`.
-    fn position(&self, core: &Core, state: StateId) -> Result<Option<(StateId, u64)>, StoreError> {
+    pub(super) fn position(&self, core: &Core, state: StateId) -> Result<Option<(StateId, u64)>, StoreError> {
         let (mut at, mut commits) = (state, 0);
         loop {
             match self.rows.recorded(&at.into())? {

@@ -280,6 +280,7 @@ impl Lane<'_> {
                 for (entry, change) in entries.filter(|(_, change)| change.encoded_len() > 0) {
                     let facts = entry.facts.get_or_insert_default();
                     (facts.membership, facts.removals) = (change.membership, change.removals);
+                    facts.author_device = change.author_device;
                 }
             }
             commands.push(command);

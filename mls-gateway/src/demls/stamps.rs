@@ -1,7 +1,7 @@
 //! The states of a DeMLS group as the membership rules see them (`group_log::membership`).
 //!
 //! Entries of the log carry what they change about stamps, and each gateway keeps the stamps at the head of its copy. In any other
-//! state a leaf has the stamp that the same leaf has at the head.
+//! state a leaf has the stamp that the same leaf has at the head. A leaf that the roster excludes is due in every state.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,26 +10,38 @@ use group_log::{
     ClientId, Content, EntryKind, StateId, View,
     fork::{BranchEntry, ForkView, LeafId, Recorded},
     membership::{
-        Accounts, Change, Denial, Doors, Effect, Event, Evidence, Handshake, LostRemovals, NoAccounts,
-        Origin, Recipient, Route, Stamp, State, Stay, Tree,
+        Accounts, Change, Denial, Doors, Due, Effect, Event, Evidence, Handshake, Leaf, LostRemovals, Mark,
+        NoAccounts, Origin, Recipient, Route, Stamp, State, Stay, Tree, due_leaves,
     },
+    merge::{AuthorDevice, Device, Register, Replica},
 };
 
-use super::{GroupError, Looked, fitting::without_stamped_leaves, group::Group, states::LookError};
+use super::{
+    GroupError, Looked, fitting::without_stamped_leaves, group::Group, roster::only_rotates_keys,
+    states::LookError,
+};
 use crate::{
     directory::{Directory, Reach},
     error::GatewayError,
-    mls::{MessageKind, TreeView, only_concerns},
+    mls::{MessageKind, Outline, TreeView, only_concerns},
     store::{StoreError, stamp_of},
 };
 
 impl Group {
-    /// A state with its stamps and the removals that are owed. With `only`, it has no other leaf than that one.
-    pub(crate) async fn membership(
+    /// A state with its stamps, the removals that are owed, and the roster.
+    pub(crate) async fn membership(self: &Arc<Self>, at: &StateId) -> Result<State, StoreError> {
+        self.membership_for(Route::Submitted, at, None).await
+    }
+
+    /// With `only`, the state has no other leaf than that one.
+    async fn membership_for(
         self: &Arc<Self>,
+        route: Route,
         at: &StateId,
         only: Option<u32>,
     ) -> Result<State, StoreError> {
+        // What was accepted before does not depend on the roster of today.
+        let roster = if route == Route::Recorded { None } else { self.roster().await? };
         let members = self.members(at).await?.unwrap_or_default();
         let parent = *at;
         let Some(TreeView { epoch, mut leaves, roles }) =
@@ -61,15 +73,11 @@ impl Group {
                 }
                 _ => stamp_of(&stamps, *index, leaf.client.as_ref()),
             };
+            roster.iter().for_each(|roster| apply_roster(roster, route, *index, leaf));
         }
         let mut state = State::with_members(epoch, members);
-        (state.tree, state.roles) = (Tree::Known(leaves), roles);
+        (state.tree, state.roles, state.merged) = (Tree::Known(leaves), roles, roster);
         Ok(state)
-    }
-
-    /// Changes whenever the stamps or the owed removals may have.
-    pub(crate) async fn handshake_seq(&self) -> u64 {
-        self.core.lock().await.handshake_seq
     }
 
     /// A handshake and the state that it was made in. `None` for an application message.
@@ -80,7 +88,7 @@ impl Group {
     ) -> Result<Option<(State, Handshake)>, StoreError> {
         let Some(evidence) = looked.evidence.clone() else { return Ok(None) };
         let only = if let Evidence::Verified(effect) = &evidence { only_concerns(effect) } else { None };
-        let mut state = self.membership(&entry.parent, only).await?;
+        let mut state = self.membership_for(route, &entry.parent, only).await?;
         state.handshakes = looked.handshakes;
         let is_commit = looked.kind == MessageKind::Commit;
         let mut handshake = Handshake::new(entry.author.clone(), route, is_commit, looked.sender, evidence);
@@ -110,14 +118,15 @@ impl Group {
         Ok(directory.decide(reach, &state, &Event::Handshake(handshake)).await?.map(|delta| delta.change))
     }
 
-    /// The `membership` and `removals` that are reported with an entry of a branch. This is when leaves are checked that were added without
+    /// The facts that are reported with an entry of a branch. This is when leaves are checked that were added without
     /// the directory. A gateway without access control has no `directory`.
     pub(super) async fn reported_facts(
         self: &Arc<Self>,
         directory: Option<&Directory>,
         entry: &BranchEntry,
     ) -> Result<pb::CommitFacts, GatewayError> {
-        let mut facts = pb::CommitFacts::default();
+        let author_device = self.author_device(directory, entry).await? as i32;
+        let mut facts = pb::CommitFacts { author_device, ..Default::default() };
         let only_renews_keys =
             entry.facts.author.is_some() && entry.facts.adds.is_empty() && entry.facts.removes.is_empty();
         let is_needed = directory.is_some() || !entry.facts.removes.is_empty();
@@ -166,6 +175,35 @@ impl Group {
         Ok(facts)
     }
 
+    /// What the directory says about the device that has made a commit. It decides whether the commit's decisions count if it loses.
+    async fn author_device(
+        self: &Arc<Self>,
+        directory: Option<&Directory>,
+        entry: &BranchEntry,
+    ) -> Result<AuthorDevice, GatewayError> {
+        let (Some(directory), Content::Commit(commit)) = (directory, &entry.content) else {
+            return Ok(AuthorDevice::Unknown);
+        };
+        let signer = Outline::of(&commit.message).and_then(|outline| outline.sender);
+        if signer.is_none() || entry.facts.author.is_none() || only_rotates_keys(&commit.message) {
+            return Ok(AuthorDevice::Unknown);
+        }
+        let mut state = self.membership_for(Route::Recorded, &entry.parent, signer).await?;
+        let Tree::Known(leaves) = &mut state.tree else { return Ok(AuthorDevice::Unknown) };
+        for leaf in leaves.values_mut() {
+            leaf.is_owed = false;
+            leaf.stamp.iter_mut().for_each(|stamp| stamp.mark = None);
+        }
+        let due = directory.run(Reach::Ask, |accounts| due_leaves(&state, accounts)).await?;
+        Ok(match due.values().any(|due| matches!(due, Due::Retired | Due::Erased)) {
+            false => AuthorDevice::Unknown,
+            true if directory.copy().is_some_and(|site| site.has_retired(&entry.author)) => {
+                AuthorDevice::RetiredAfterwards
+            }
+            true => AuthorDevice::Retired,
+        })
+    }
+
     /// Whether the log has removed the leaf that signed a proposal in one of the log's states. Any member can upload a copy of such a
     /// proposal, and it says nothing about the leaves that its author has now.
     fn is_proposal_of_former_leaf(&self, entry: &BranchEntry, looked: &Looked) -> Result<bool, StoreError> {
@@ -203,4 +241,25 @@ impl Group {
         }
         Ok(())
     }
+}
+
+/// Makes a leaf due if the roster excludes it. If only the cluster demands its removal, it keeps its owner's place until a repair.
+fn apply_roster(roster: &Replica, route: Route, index: u32, leaf: &mut Leaf) {
+    let Some(device) = leaf.client.clone().map(|client| Device::with_key(client, &leaf.key)) else { return };
+    let (is_excluded, stays) =
+        (roster.excludes(&device), roster.roster().allows(&Register::Member(device.person().clone())));
+    let mark = match (is_excluded, leaf.is_owed) {
+        (_, true) if stays => Mark::Superseded,
+        (false, _) | (_, true) => return,
+        // An upload may be older than the decision. As with an owed removal, anybody may remove the leaf, and it may have signed.
+        (true, false) if route == Route::Uploaded => return leaf.is_owed = true,
+        (true, false) if roster.has_left(device.person()) => Mark::Left,
+        (true, false) => Mark::Removed,
+    };
+    let stamp = leaf.stamp.get_or_insert(Stamp {
+        generation: None,
+        stay: Stay { epoch: 0, order: index },
+        mark: None,
+    });
+    stamp.mark = stamp.mark.filter(|old| *old != Mark::Superseded).or(Some(mark));
 }

@@ -17,6 +17,7 @@ use group_log::{
 };
 use lru::LruCache;
 
+use super::roster::RosterCache;
 use crate::{
     access::sets_roles,
     attachments::Basis,
@@ -84,7 +85,8 @@ pub(crate) struct Handshake<'a> {
 
 /// The public states that are kept, and what is needed to make others.
 pub(crate) struct States {
-    rows: GroupRows,
+    pub(super) rows: GroupRows,
+    pub(super) roster: RosterCache,
     kept: LruCache<StateId, PublicState>,
     /// Who is in states.
     members: LruCache<StateId, Members>,
@@ -114,7 +116,7 @@ impl States {
         let (proposals, branch) = (BTreeMap::new(), BTreeMap::new());
         let remembered = const { NonZeroUsize::new(MEMBERS_PER_GROUP_MAX).expect("the bound is not zero") };
         let (kept, members) = (LruCache::new(most), LruCache::new(remembered));
-        Self { rows, kept, members, proposals, branch }
+        Self { rows, roster: RosterCache::default(), kept, members, proposals, branch }
     }
 
     /// Who is in a state, if that was asked for before.
@@ -150,6 +152,7 @@ impl States {
     pub(super) fn bytes(&self) -> usize {
         let members: usize = self.members.iter().map(|(_, members)| members.len()).sum();
         MEMBER_BYTES * (1 + members)
+            + self.roster.bytes()
             + self.kept.iter().map(|(_, state)| state.estimated_bytes()).sum::<usize>()
     }
 
@@ -157,6 +160,7 @@ impl States {
     pub(super) fn clear(&mut self) {
         self.kept.clear();
         self.members.clear();
+        self.roster = RosterCache::default();
     }
 
     /// The whole GroupInfo of a state, if one came with the entry that leads to it.

@@ -1,12 +1,18 @@
 //! Follows one DeMLS group for one subscriber: the log from the gateway's own copy, the branches, and the mode.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use concordat_proto::{
     gateway::v1::{BranchEvent, ModeChange, subscribe_response::Event},
     log::v1::{self as pb, content::Content},
 };
-use group_log::{ChainHash, CursorError, EntryId, View, fork::Mode};
+use group_log::{
+    ChainHash, CursorError, EntryId, View,
+    fork::{BranchEntry, Mode},
+};
 use tokio::sync::watch;
 
 use super::{branch::PlacedEntry, group::Group, leaving::Watching, log};
@@ -17,7 +23,7 @@ use crate::{
     limits::{SUBSCRIBER_READ_BYTES, SUBSCRIBER_READ_ENTRIES},
     metrics,
     paths::Paths,
-    store::StoreError,
+    store::{StoreError, StoredEntry},
 };
 
 /// Which branch entries a subscriber has.
@@ -178,7 +184,7 @@ impl Subscription {
         let Some(last) = entries.last() else { return Ok(None) };
         self.seq = last.entry.seq;
         metrics::delivered("copy", entries.len());
-        let entries = entries.into_iter().map(|stored| for_client(&self.group, stored.entry));
+        let entries = entries.into_iter().map(|stored| for_client(&self.group, stored));
         Ok(Some(entries.map(|entry| entry.map(Event::Entry)).collect::<Result<_, _>>()?))
     }
 
@@ -260,15 +266,30 @@ pub(crate) fn event(placed: PlacedEntry) -> BranchEvent {
     }
 }
 
-/// An entry of the log for a client: who is owed a removal is named by leaf index, too.
-pub(crate) fn for_client(group: &Group, mut entry: pb::Entry) -> Result<pb::Entry, GatewayError> {
+/// An entry of the log for a client, with what a client cannot tell from a mark's ids.
+pub(crate) fn for_client(group: &Group, stored: StoredEntry) -> Result<pb::Entry, GatewayError> {
+    let StoredEntry { mut entry, bodies } = stored;
     (entry.facts, entry.attachments) = (None, None);
-    if let Some(pb::Content { content: Some(Content::Side(side)) }) = &mut entry.content
-        && !side.owed.is_empty()
-    {
-        side.owed_leaf_indices = owed_indices(group, &side.owed)?;
+    match entry.content.as_mut().and_then(|content| content.content.as_mut()) {
+        Some(Content::Side(side)) => {
+            side.author_devices = author_devices(&side.ids, bodies);
+            if !side.owed.is_empty() {
+                side.owed_leaf_indices = owed_indices(group, &side.owed)?;
+            }
+        }
+        Some(Content::Late(late)) => late.author_devices = author_devices(&late.ids, bodies),
+        _ => {}
     }
     Ok(entry)
+}
+
+fn author_devices(ids: &[bytes::Bytes], bodies: Vec<pb::BranchEntry>) -> bytes::Bytes {
+    let of_body = |body: pb::BranchEntry| {
+        let device = u8::try_from(body.facts.as_ref()?.author_device).ok().filter(|device| *device != 0)?;
+        Some((BranchEntry::try_from(body).ok()?.id().to_bytes(), device))
+    };
+    let devices: BTreeMap<_, _> = bodies.into_iter().filter_map(of_body).collect();
+    ids.iter().filter(|_| !devices.is_empty()).map(|id| devices.get(id).copied().unwrap_or(0)).collect()
 }
 
 /// Where the memberships that are owed a removal sit at the head.

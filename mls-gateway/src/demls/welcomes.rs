@@ -87,7 +87,7 @@ impl Group {
 
     /// The commit that has added a client on a branch that has lost, as long as this copy has it.
     pub(crate) async fn lost_invitation(&self, client: &ClientId) -> Result<Option<PlacedEntry>, StoreError> {
-        match self.rows.lost(client)?.filter(|lost| !lost.addition.is_withdrawn) {
+        match self.rows.lost(client)?.filter(|lost| !lost.is_withdrawn) {
             Some(lost) => self.find(&lost.commit, &mut BTreeMap::new()).await,
             None => Ok(None),
         }

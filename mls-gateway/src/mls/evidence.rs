@@ -118,7 +118,8 @@ mod tests {
     /// What leaf 0 of `a1 b1 c1` adds by a commit that leads to this tree. Leaf 2 has asked to be removed, and leaf 1 for a new key.
     /// Leaf 0 has proposed two keys in the name of `b`: as its own update, and in an Add.
     fn added(after: &[&'static str], removes: &[u32], references: usize) -> Option<Vec<Leaf>> {
-        let outline = Outline { sender: Some(0), removes: removes.to_vec(), references };
+        let outline =
+            Outline { sender: Some(0), removes: removes.to_vec(), references, only_rotates_keys: false };
         let mut proposed = Proposed { removals: [2].into(), ..Proposed::default() };
         proposed.updates.extend([(1, "b2".into()), (0, "b4".into())]);
         proposed.add(leaf("b5"), false);
@@ -139,8 +140,10 @@ mod tests {
 
     #[test]
     fn only_a_join_request_vouches_for_a_leaf() {
-        let (outline, mut proposed) =
-            (Outline { sender: Some(0), removes: vec![], references: 2 }, Proposed::default());
+        let (outline, mut proposed) = (
+            Outline { sender: Some(0), removes: vec![], references: 2, only_rotates_keys: false },
+            Proposed::default(),
+        );
         proposed.add(leaf("d1"), true);
         proposed.add(leaf("e1"), false);
         let effect = compare(&tree(&["a1"]), tree(&["a1", "d1", "e1", "f1"]), &outline, &proposed).unwrap();

@@ -8,7 +8,7 @@ use group_log::{
     account::digest,
     flags::Flags,
     fork::{ForkChange, ForkView, Item, LogEntry, Recorded},
-    membership::{Change, LostAddition, Mark},
+    membership::{Change, Mark},
 };
 use rocksdb::WriteBatch;
 
@@ -16,14 +16,13 @@ use super::{DEPARTED, GroupRows, LOST, StoreError, prefix, stamps::change_of};
 
 const WITHDRAWN: u8 = 1;
 const NEW_DEVICE: u8 = 2;
-const CAME_ON_BRANCH: u8 = 4;
 
 /// The last addition of a client on a branch that has lost.
 pub(crate) struct Lost {
     pub commit: EntryId,
-    pub addition: LostAddition,
-    /// Its person came into the group on that branch, so another addition has to be repeated first.
-    pub came_on_branch: bool,
+    pub inviter: ClientId,
+    /// The client was removed again, or its owner has departed since the fork.
+    pub is_withdrawn: bool,
 }
 
 /// The epoch after a person's latest departure, or 0.
@@ -63,16 +62,13 @@ impl GroupRows {
         let (commit, inviter) = rest.split_first_chunk().ok_or_else(damaged)?;
         let Some(Recorded::Dead(dead)) = self.recorded(&EntryId(*commit))? else { return Err(damaged()) };
         let (departed, is_new_device) = (self.departed(&client.person())?, flags & NEW_DEVICE != 0);
-        let addition = LostAddition {
+        Ok(Some(Lost {
+            commit: EntryId(*commit),
             inviter: ClientId::new(inviter.to_vec()).map_err(|_| damaged())?,
-            inviter_key: None,
-            invitee: client.clone(),
-            is_new_device,
             is_withdrawn: flags & WITHDRAWN != 0
                 || departed.withdraws(dead.anchor_epoch, is_new_device)
                 || self.removal(client)?.is_some_and(|of| of.is_concurrent_with(dead.anchor_epoch)),
-        };
-        Ok(Some(Lost { commit: EntryId(*commit), addition, came_on_branch: flags & CAME_ON_BRANCH != 0 }))
+        }))
     }
 
     /// Notes what the next entry does. `facts` are its own as they came, and `bodies` the entries that it names.
@@ -113,7 +109,6 @@ impl GroupRows {
                     // The directory has refuted its key, or its person has blocked the inviter.
                     flag(WITHDRAWN, stamp.mark == Some(Mark::Unproven))
                         | flag(NEW_DEVICE, stamp.stay.epoch < dead.epoch)
-                        | flag(CAME_ON_BRANCH, stamp.stay.epoch > dead.anchor_epoch)
                 });
                 rows.insert(
                     self.key_of(LOST, client),

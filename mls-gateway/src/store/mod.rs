@@ -11,6 +11,7 @@ mod lost;
 mod provisional;
 mod queue;
 mod removed;
+mod roster;
 mod salvage;
 mod stamps;
 mod synced;
@@ -442,7 +443,7 @@ const SENT: u8 = b's';
 const LEAVES: u8 = b'l';
 /// The leaves of a state on a branch, by its id.
 const BRANCH_LEAVES: u8 = b'L';
-/// The stamps of the leaves at the head.
+/// The stamps of the leaves at the head. A longer key is that of the [`roster`].
 const STAMPS: u8 = b't';
 /// The last addition of a client on a branch that has lost, by the client's digest.
 const LOST: u8 = b'w';

@@ -3,7 +3,7 @@
 use concordat_proto::{convert::change_in, log::v1 as pb};
 use group_log::{
     ClientId, EntryKind, View,
-    fork::{BranchEntry, ForkChange, ForkView, LogEntry, Recorded},
+    fork::LogEntry,
     membership::{Change, Mark, Stamp, Stamped, Stamps, Stay},
 };
 use rocksdb::WriteBatch;
@@ -32,13 +32,12 @@ impl GroupRows {
         Ok(row.map(|row| Stamps::decode(&row)).transpose()?.unwrap_or_default())
     }
 
-    /// Applies what the next entry changes. `facts` are its own as they came, and `bodies` the entries that it names.
+    /// Applies what the next entry changes. `facts` are its own as they came.
     pub(super) fn put_stamps(
         &self,
         batch: &mut WriteBatch,
-        (entry, forks): (&LogEntry, &ForkChange),
+        entry: &LogEntry,
         facts: Option<&pb::CommitFacts>,
-        bodies: &[pb::BranchEntry],
     ) -> Result<(), StoreError> {
         let (kind, mut change) = (entry.item.kind(), change_of(facts));
         if let Some(head) =
@@ -67,10 +66,6 @@ impl GroupRows {
                 leaves.indices(&entry.facts.removes).into_iter().for_each(|index| stamps.put(index, None));
                 stamps
             }
-            EntryKind::Side => match self.after_side(entry.epoch, forks, entry.bodies.iter().zip(bodies))? {
-                Some(stamps) => stamps,
-                None => return Ok(()),
-            },
             _ => return Ok(()),
         };
         batch.put(prefix(STAMPS, &self.group), stamps.encode());
@@ -93,38 +88,6 @@ impl GroupRows {
             let stay = Stay { epoch: commit.epoch.saturating_add(1), order: index };
             let stamp = Stamp { generation: None, stay, mark: Some(Mark::Unproven) };
             stamps.put(index, Some(Stamped { client: client.clone(), stamp }));
-        }
-        Ok(stamps)
-    }
-
-    /// The fork rules owe the leaves that a lost commit has removed. This makes the other leaves of those people due, too.
-    fn after_side<'b>(
-        &self,
-        epoch: u64,
-        forks: &ForkChange,
-        bodies: impl Iterator<Item = (&'b BranchEntry, &'b pb::BranchEntry)>,
-    ) -> Result<Option<Stamps>, StoreError> {
-        let mut stamps = None;
-        for (body, wire) in bodies.filter(|(body, _)| !body.facts.removes.is_empty()) {
-            let (Some(author), Some(Recorded::Dead(dead))) =
-                (body.facts.author, forks.recorded.get(&body.id()))
-            else {
-                continue;
-            };
-            let is_owed = |leaf| forks.fork.as_ref().is_some_and(|fork| fork.owed.contains(leaf));
-            let mut is_left_out = false;
-            for leaf in &body.facts.removes {
-                is_left_out |= self.is_member(leaf)? && !is_owed(leaf);
-            }
-            // As in the fork rules, a removed member's branch removes nobody, and the last member stays.
-            if self.is_member(&author)? && !is_left_out {
-                let mut changed = stamps.take().map_or_else(|| self.stamps(), Ok)?;
-                let (lost, leaves) =
-                    (change_of(wire.facts.as_ref()), self.leaves_at_epoch(epoch)?.unwrap_or_default());
-                changed.owe(&lost, dead.anchor_epoch);
-                changed.keep_places(&lost, &leaves.indices(forks.fork.iter().flat_map(|fork| &fork.owed)));
-                stamps = Some(changed);
-            }
         }
         Ok(stamps)
     }

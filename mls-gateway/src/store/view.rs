@@ -87,7 +87,7 @@ impl GroupRows {
         let row = FetchLogResponse { entries: vec![wire], bodies, more: false };
         batch.put(self.numbered(ENTRY, entry.seq), row.encode_to_vec());
         self.put_leaves(&mut batch, &change, &entry)?;
-        self.put_stamps(&mut batch, (&entry, &change), stored.entry.facts.as_ref(), &stored.bodies)?;
+        self.put_stamps(&mut batch, &entry, stored.entry.facts.as_ref())?;
         self.put_lost(&mut batch, (&entry, &change), stored.entry.facts.as_ref(), &stored.bodies)?;
         let dequeued = self.dequeue(&mut batch, change.recorded.keys())?;
         self.store.write(batch)?;
@@ -105,7 +105,7 @@ impl GroupRows {
         let mut batch = WriteBatch::default();
         self.put_change(&mut batch, &change);
         self.put_leaves(&mut batch, &change, &pruned.entry)?;
-        self.put_stamps(&mut batch, (&pruned.entry, &change), facts, &[])?;
+        self.put_stamps(&mut batch, &pruned.entry, facts)?;
         if oldest < pruned.entry.seq {
             batch.delete_range(self.numbered(ENTRY, oldest), self.numbered(ENTRY, pruned.entry.seq));
         }

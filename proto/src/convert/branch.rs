@@ -49,6 +49,7 @@ impl From<&CommitFacts> for wire::CommitFacts {
         wire::CommitFacts {
             membership: None,
             removals: None,
+            author_device: 0,
             author: facts.author.map(|leaf| Bytes::copy_from_slice(&leaf.0)).unwrap_or_default(),
             removes: leaves(&facts.removes),
             adds: leaves(&facts.adds),
@@ -109,12 +110,10 @@ impl From<Mark> for wire::Content {
     fn from(mark: Mark) -> Self {
         use wire::content::Content as Wire;
         let content = match mark {
-            Mark::Side { ids: names, owed } => Wire::Side(wire::Side {
-                ids: ids(&names),
-                owed: leaves(&owed),
-                owed_leaf_indices: Vec::new(),
-            }),
-            Mark::Late { ids: names } => Wire::Late(wire::Late { ids: ids(&names) }),
+            Mark::Side { ids: names, owed } => {
+                Wire::Side(wire::Side { ids: ids(&names), owed: leaves(&owed), ..wire::Side::default() })
+            }
+            Mark::Late { ids: names } => Wire::Late(wire::Late { ids: ids(&names), ..wire::Late::default() }),
             Mark::Stable { position } => Wire::Stable(wire::Stable { position }),
         };
         wire::Content { content: Some(content) }

@@ -286,8 +286,14 @@ pub(crate) const REORDERED_QUEUE: usize = 1024;
 /// Transient messages that a receiver may lag behind.
 pub(crate) const TRANSIENT_QUEUE: usize = 256;
 
-/// Additions on branches that a member remembers in a group, to repeat them if their inviters do not.
-pub(crate) const MAX_LOST_ADDITIONS: usize = 1024;
+/// Additions on branches that a member remembers in a group, to tell who may read a message in a gateway's older state.
+pub(crate) const MAX_BRANCH_ADDITIONS: usize = 1024;
+
+/// Handshakes outside the log that a member folds into its roster. Further ones count when the log records them.
+pub(crate) const MAX_UNDECIDED_HANDSHAKES: usize = 2048;
+
+/// How often a process tries the same additions and roles to repair a group.
+pub(crate) const REPAIR_ATTEMPTS: u8 = 16;
 
 /// Lost additions that one call asks a gateway about.
 pub(crate) const LISTED_LOST_ADDITIONS: usize = 256;

@@ -2,7 +2,7 @@
 
 use std::{
     borrow::Cow,
-    cell::RefCell,
+    cell::{OnceCell, RefCell},
     collections::{BTreeMap, BTreeSet},
 };
 
@@ -12,7 +12,7 @@ use super::{
     Accounts, Denial, Due, KeyCheck, KeyQuery, Leaf, Life, Mark, Missing, Proof, Stamp, Stamped, Standing,
     State, Stay, Tree,
 };
-use crate::{ids::ClientId, roster::Sender};
+use crate::{ids::ClientId, roles::Roles, roster::Sender};
 
 pub(super) struct Judge<'a> {
     pub state: &'a State,
@@ -21,6 +21,7 @@ pub(super) struct Judge<'a> {
     by_person: BTreeMap<ClientId, Vec<u32>>,
     /// Collected while the rules run, so that one round trip answers all of them.
     unasked: RefCell<BTreeSet<KeyQuery>>,
+    merged_roles: OnceCell<Option<Roles>>,
 }
 
 impl<'a> Judge<'a> {
@@ -40,7 +41,8 @@ impl<'a> Judge<'a> {
         {
             by_person.entry(client.person()).or_default().push(*index);
         }
-        let judge = Judge { state, accounts, leaves, by_person, unasked: RefCell::default() };
+        let (unasked, merged_roles) = Default::default();
+        let judge = Judge { state, accounts, leaves, by_person, unasked, merged_roles };
         let result = rules(&judge);
         let unasked = judge.unasked.into_inner();
         if unasked.is_empty() { Ok(result) } else { Err(Missing::Keys(unasked)) }
@@ -48,6 +50,19 @@ impl<'a> Judge<'a> {
 
     pub(super) fn leaves(&self) -> &BTreeMap<u32, Leaf> {
         &self.leaves
+    }
+
+    /// The roles that the roster of a DeMLS group gives the leaves that it has not removed.
+    pub(super) fn merged_roles(&self) -> Option<&Roles> {
+        let find = || {
+            let merged = self.state.merged.as_ref()?;
+            let staying =
+                self.leaves.iter().filter(|(index, _)| self.stamp(**index).mark != Some(Mark::Removed));
+            let members: Vec<_> =
+                staying.filter_map(|(_, leaf)| Some(leaf.client.as_ref()?.to_bytes())).collect();
+            merged.roles_for(self.state.roles.as_ref(), &members)
+        };
+        self.merged_roles.get_or_init(find).as_ref()
     }
 
     pub(super) fn client(&self, index: u32) -> Option<&ClientId> {

@@ -182,5 +182,6 @@ fn call(judge: &Judge<'_>, author: &ClientId, right: Right) -> Result<(), Refusa
     if !own.contains(&None) {
         return Err(own.into_iter().flatten().next().map_or(Denial::Stranger, Denial::Due).into());
     }
-    Ok(judge.state.roles.as_ref().map_or(Ok(()), |roles| roles.check(author.as_bytes(), right))?)
+    let mut roles = judge.state.roles.iter().chain(judge.merged_roles());
+    Ok(roles.try_for_each(|roles| roles.check(author.as_bytes(), right))?)
 }

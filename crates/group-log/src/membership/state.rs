@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::{ids::ClientId, roles::Roles, roster::Handshakes};
+use crate::{ids::ClientId, merge::Replica, roles::Roles, roster::Handshakes};
 
 /// When a participant joined the group. An earlier stay is more senior.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -152,6 +152,9 @@ pub struct State {
     pub handshakes: Handshakes,
     /// The ways in which a non-participant can join.
     pub doors: Doors,
+    /// The roster of a DeMLS group. Any member may move the tree towards it, and a submission needs its permission too.
+    #[doc(hidden)]
+    pub merged: Option<Arc<Replica>>,
 }
 
 impl State {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Register;
 use crate::{
+    account::digest,
     ids::{ClientId, EntryId},
     roles::Right,
 };
@@ -19,7 +20,7 @@ impl Person {
     }
 
     /// Returns the person that an id in the roles names, if it is valid.
-    pub(super) fn named(id: &[u8]) -> Option<Self> {
+    pub fn named(id: &[u8]) -> Option<Self> {
         ClientId::new(id.to_vec()).ok().as_ref().map(Person::of)
     }
 
@@ -29,19 +30,30 @@ impl Person {
     }
 }
 
-/// One installation. A later device with the same name has a higher generation.
+/// One installation. A later device with the same name has another signature key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Device {
     // The first field, so that a person's devices are neighbours in a sorted set.
     person: Person,
     client: ClientId,
-    generation: u64,
+    /// The beginning of the key's digest. Only the device's owner could gain from a collision, and may add any key anyway.
+    pub(super) key: u64,
 }
 
 impl Device {
-    /// Creates the device that has this id in this generation of its account.
-    pub fn new(client: ClientId, generation: u64) -> Self {
-        Device { person: Person::of(&client), client, generation }
+    /// Creates the device with this id and this digest of its key.
+    pub fn new(client: ClientId, key: u64) -> Self {
+        Device { person: Person::of(&client), client, key }
+    }
+
+    /// Returns the device of a leaf.
+    pub fn with_key(client: ClientId, signature_key: &[u8]) -> Self {
+        Device::new(client, (u128::from_be_bytes(digest(signature_key)) >> 64) as u64)
+    }
+
+    /// Returns its id.
+    pub fn client(&self) -> &ClientId {
+        &self.client
     }
 
     /// Returns its owner.
@@ -65,8 +77,7 @@ pub enum Author {
     Founder(Device),
     /// The signer of an external commit to an open group, which no branch accepts. It can only invite its owner.
     Joiner(Device),
-    /// A device that the directory has retired, according to the reporting gateway. That is no register,
-    /// because no member may undo it. A site does not say it of what it had accepted before a sign-out there.
+    /// A device that the directory has retired. That is no register, because no member may undo it.
     Retired(Device),
     /// A gateway that reports a person without an account or without devices. It can only remove.
     Directory,
@@ -114,6 +125,26 @@ impl Act {
             Act::Promote(person) | Act::Demote(person) => vec![Admin(person)],
             Act::Remove(person) => vec![Admin(person.clone()), Member(person)],
             Act::Ban(person) => vec![Admin(person.clone()), Member(person.clone()), Eligible(person)],
+        }
+    }
+
+    /// Returns the register that is the point of the act.
+    pub fn main_register(&self) -> Register {
+        match self.clone() {
+            Act::Grant(right) | Act::Withhold(right) => Register::Right(right),
+            Act::Unban(person) | Act::Ban(person) => Register::Eligible(person),
+            Act::Invite(person) | Act::Remove(person) => Register::Member(person),
+            Act::Admit(device) | Act::Exclude(device) => Register::Device(device),
+            Act::Promote(person) | Act::Demote(person) => Register::Admin(person),
+        }
+    }
+
+    /// Returns whether the act takes the device out of the group.
+    pub fn removes(&self, device: &Device) -> bool {
+        match self {
+            Act::Exclude(excluded) => excluded == device,
+            Act::Remove(person) | Act::Ban(person) => person == device.person(),
+            _ => false,
         }
     }
 

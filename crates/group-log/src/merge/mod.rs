@@ -11,19 +11,28 @@
 //!
 //! Members then [repair](Roster::repair) the [`Tree`]. A repair is no decision, so the roster does not depend on
 //! when members run. Only a replica that has missed a decision [follows](Roster::follow) its repair.
+//!
+//! Gateways and clients each keep a [`Replica`], into which they fold every [`Handshake`].
 
+mod codec;
 mod decision;
+mod handshake;
 mod notice;
 mod provisional;
 mod register;
+mod replica;
 mod roster;
+mod statement;
 mod tree;
 
 pub use self::{
     decision::{Act, Author, Decision, Device, Person, Seen},
+    handshake::{Handshake, Purpose},
     notice::{Notice, Refusal},
     provisional::Provisional,
     register::{MAX_CONCURRENT_WRITES, Register},
+    replica::{AuthorDevice, Outcome, Replica},
     roster::{MAX_EXCLUDED_DEVICES, MAX_OBSOLETE_REGISTERS, Roster},
+    statement::{SignedStatement, Statement, split_authenticated_data},
     tree::Tree,
 };

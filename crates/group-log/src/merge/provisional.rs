@@ -9,8 +9,8 @@ use crate::ids::EntryId;
 /// replica, the gateway starts a new one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Provisional {
-    roster: Roster,
-    position: u64,
+    pub(super) roster: Roster,
+    pub(super) position: u64,
     /// The newest entries of the queue that write each register.
     writers: BTreeMap<Register, VecDeque<EntryId>>,
 }
@@ -30,6 +30,11 @@ impl Provisional {
     pub fn seen(&self, acts: &BTreeSet<Act>) -> Seen {
         let writers = acts.iter().flat_map(Act::registers).filter_map(|register| self.writers.get(&register));
         Seen { position: self.position, queued: writers.flatten().copied().collect() }
+    }
+
+    /// Returns whether the queue has a decision about the register.
+    pub fn is_queued(&self, register: &Register) -> bool {
+        self.writers.contains_key(register)
     }
 
     /// Folds the next decision of the queue. The notices are provisional.

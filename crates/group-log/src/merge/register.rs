@@ -60,7 +60,7 @@ pub(super) struct Write {
 impl Write {
     pub(super) const QUEUED: u64 = u64::MAX;
 
-    fn is_in(&self, seen: &Seen) -> bool {
+    pub(super) fn is_in(&self, seen: &Seen) -> bool {
         (self.seq != Write::QUEUED && self.seq <= seen.position)
             || self.entry.is_some_and(|entry| seen.queued.contains(&entry))
     }
@@ -70,7 +70,7 @@ impl Write {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Value {
     pub(super) allows: bool,
-    writes: Vec<Write>,
+    pub(super) writes: Vec<Write>,
     /// The sequence number of the last decision about the register, even a refused one. 0 if there was none.
     pub(super) decided: u64,
 }

@@ -21,9 +21,9 @@ pub const MAX_OBSOLETE_REGISTERS: usize = 16_384;
 /// The people, devices and roles that a group should have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roster {
-    registers: BTreeMap<Register, Value>,
+    pub(super) registers: BTreeMap<Register, Value>,
     /// Writes up to this sequence number may be unknown.
-    horizon: u64,
+    pub(super) horizon: u64,
     /// The members, each with their place in [`Roster::people`].
     members: BTreeMap<Person, u64>,
     // These are indexes of the fields above.
@@ -274,30 +274,30 @@ impl Roster {
         self.roles.as_ref().map_or(0, |roles| roles.holders(role).count())
     }
 
-    fn start_roles(&mut self) {
+    pub(super) fn start_roles(&mut self) {
         self.roles.get_or_insert_with(first_roles);
     }
 
-    fn name_heir(&mut self, seq: u64) -> Option<Person> {
+    pub(super) fn name_heir(&mut self, seq: u64) -> Option<Person> {
         let lacks_admin = self.roles.as_ref()?.holders(Role::Admin).next().is_none();
         let heir = self.people().next().filter(|_| lacks_admin)?.clone();
         self.replace(Register::Admin(heir.clone()), seq, true);
         Some(heir)
     }
 
-    fn value(&self, register: &Register) -> Value {
+    pub(super) fn value(&self, register: &Register) -> Value {
         self.registers.get(register).cloned().unwrap_or_else(|| Value::since(0, register.default_value()))
     }
 
     /// Changes a value without a decision.
-    fn replace(&mut self, register: Register, seq: u64, allows: bool) {
+    pub(super) fn replace(&mut self, register: Register, seq: u64, allows: bool) {
         let mut value = Value::since(seq, allows);
         value.decided = self.value(&register).decided;
         self.set(register, value);
     }
 
     /// Stores a value, and updates what follows from it.
-    fn set(&mut self, register: Register, value: Value) {
+    pub(super) fn set(&mut self, register: Register, value: Value) {
         match (&register, &mut self.roles) {
             (Register::Member(person), _) => match (self.members.get(person).copied(), value.allows) {
                 (None, true) => {

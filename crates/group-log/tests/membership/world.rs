@@ -470,7 +470,8 @@ impl World {
         for (_, leaf) in additions(effect) {
             let (client, key) = (leaf.client.as_ref().unwrap(), leaf.key[0]);
             let is_submitter = *client == handshake.author && handshake.route == Route::Submitted;
-            let is_named = self.devices.get(usize::from(key)).is_some_and(|of| of.client == *client);
+            // The key of a former device may be in anybody's hands.
+            let is_named = self.in_use(client) == Some(key);
             let own = self.in_use(client).filter(|_| is_submitter);
             let device = own.or(is_named.then_some(key)).map(usize::from);
             let index = (0..).find(|index| !self.group.tree.contains_key(index)).unwrap();

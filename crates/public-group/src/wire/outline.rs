@@ -18,6 +18,8 @@ pub struct Outline {
     pub removes: Vec<u32>,
     /// The number of proposals that it includes by reference.
     pub references: usize,
+    /// True for a commit without proposals.
+    pub only_rotates_keys: bool,
 }
 
 impl Outline {
@@ -43,6 +45,7 @@ impl Outline {
             ContentType::Proposal => self.proposal(rest),
             ContentType::Commit => {
                 let list = &mut Reader(rest.vector()?);
+                self.only_rotates_keys = list.is_empty() && self.sender.is_some();
                 while !list.is_empty() {
                     if list.u8()? == 1 {
                         self.proposal(list)?;
@@ -93,7 +96,11 @@ mod tests {
         let app_data_update = [1, 0, 8, 0, 9, 1, 1, 7];
         let proposals = [&custom[..], &[2, 1, 5], &app_data_update, &[1, 0, 3, 0, 0, 0, 6]].concat();
         let commit = outline(&[&[COMMIT, proposals.len() as u8][..], &proposals].concat());
-        assert_eq!(commit, Outline { sender: Some(3), removes: vec![6], references: 1 });
+        assert_eq!(
+            commit,
+            Outline { sender: Some(3), removes: vec![6], references: 1, only_rotates_keys: false }
+        );
+        assert!(outline(&[COMMIT, 0]).only_rotates_keys);
         assert_eq!(outline(&[PROPOSAL, 0, 10]).removes, [3]);
     }
 

@@ -118,15 +118,15 @@ impl Forkable {
     /// The head of the log as the membership rules see it.
     pub(in crate::delivery) async fn state(&self, delivery: &Delivery) -> Result<State, GatewayError> {
         let head = self.read_head(delivery, delivery.detour(self.copy.shard).is_none()).await?;
-        Ok(self.copy.membership(&head.state_id, None).await?)
+        Ok(self.copy.membership(&head.state_id).await?)
     }
 
     /// What the due leaves of a state depend on. By default that is the head of the copy.
     pub(in crate::delivery) async fn position(&self, at: Option<StateId>) -> Result<Position, GatewayError> {
-        let handshake_seq = self.copy.handshake_seq().await;
+        let handshakes = self.copy.handshake_version().await;
         let state = at.or(self.copy.head()?.map(|head| head.state_id));
         let state = state.ok_or_else(|| GatewayError::Unreachable("the log has not been read yet".into()))?;
-        Ok(Position::Forkable { state, handshake_seq })
+        Ok(Position::Forkable { state, handshakes })
     }
 
     fn reach(&self) -> Reach {

@@ -39,7 +39,7 @@ impl Forkable {
         if proven.lock().contains(&claim) {
             return Ok(());
         }
-        let Tree::Known(mut leaves) = self.copy.membership(&entry.parent, None).await?.tree else {
+        let Tree::Known(mut leaves) = self.copy.membership(&entry.parent).await?.tree else {
             return Err(unproven());
         };
         leaves.retain(|_, leaf| leaf.client.as_ref() == Some(&entry.author));

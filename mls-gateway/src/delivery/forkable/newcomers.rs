@@ -13,7 +13,8 @@ use group_log::{
     ClientId, Content, GroupId, StateId, View,
     account::Restriction,
     fork::ForkView,
-    membership::{State, may_repeat, standing},
+    membership::standing,
+    merge::{Device, Person, Replica},
 };
 use tokio::time::timeout;
 
@@ -26,18 +27,6 @@ use crate::{
     limits::{NEWCOMERS_MAX, PARENT_TIMEOUT},
     wire,
 };
-
-/// How many inviters in a row are followed who have themselves come in on the lost branch.
-const INVITERS_MAX: usize = 8;
-
-/// What becomes of an addition on a branch that has lost.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
-    Repeat,
-    /// Another addition has to be repeated first.
-    Later,
-    Withdrawn,
-}
 
 impl Delivery {
     /// The Welcomes that undecided commits at this site have for a client.
@@ -119,8 +108,8 @@ impl Forkable {
         }
     }
 
-    /// The devices that a member should add in a state: those that have signed in at this site and cannot join by themselves, and those
-    /// of participants who would otherwise lose the group with their due leaves.
+    /// The devices that a member should add in a state: those that have signed in at this site and cannot join by themselves, those that
+    /// a lost branch has added, and those of participants who would otherwise lose the group with their due leaves.
     pub(in crate::delivery) async fn new_devices(
         &self,
         delivery: &Delivery,
@@ -141,6 +130,16 @@ impl Forkable {
                 devices.insert(client.to_bytes());
             }
         }
+        let roster = self.copy.roster().await?;
+        let awaited = roster.iter().flat_map(|roster| roster.awaited()).map(Device::client);
+        let awaited = awaited
+            .filter(|of| has_person(&members, of) && !members.contains(*of) && due.may_join(&members, of));
+        for client in awaited.take(NEWCOMERS_MAX / 4).collect::<Vec<_>>() {
+            let is_needed =
+                timeout(PARENT_TIMEOUT / 2, self.needs_leaf(delivery, roster.as_deref(), client)).await;
+            let Ok(Ok(is_needed)) = is_needed else { break };
+            devices.extend(is_needed.then(|| client.to_bytes()));
+        }
         // In the log a device joins by itself, unless a removal is owed.
         let is_kept_out = self.copy.head()?.is_none_or(|head| head.state_id != at)
             || !self.copy.rows.fork()?.owed.is_empty()
@@ -153,7 +152,7 @@ impl Forkable {
         Ok(devices.into_iter().take(NEWCOMERS_MAX).collect())
     }
 
-    /// Those of these clients whose addition on a lost branch should be repeated now.
+    /// Those of these clients that should get a new leaf because of a branch that has lost.
     pub(in crate::delivery) async fn repeatable(
         &self,
         delivery: &Delivery,
@@ -166,11 +165,10 @@ impl Forkable {
                 clients.len(),
             ));
         }
-        let Some(head) = self.copy.head()?.filter(|_| !clients.is_empty()) else { return Ok(Vec::new()) };
-        let (state, mut repeatable) = (self.copy.membership(&head.state_id, None).await?, Vec::new());
+        let (roster, mut repeatable) = (self.copy.roster().await?, Vec::new());
         for id in clients {
             let client = convert::client_id("lost_invitees", id.clone()).map_err(GatewayError::bad_wire)?;
-            if self.fate(delivery, &state, &client).await? == Some(Fate::Repeat) {
+            if self.needs_leaf(delivery, roster.as_deref(), &client).await? {
                 repeatable.push(id.clone());
             }
         }
@@ -201,21 +199,19 @@ impl Forkable {
             if self.copy.is_member(client).await? {
                 return Ok(None);
             }
-            let state = self.copy.membership(&head.state_id, None).await?;
+            let state = self.copy.membership(&head.state_id).await?;
             let may_join =
                 || delivery.directory.run(Reach::Offline, |accounts| standing(&state, accounts, client));
-            Ok::<_, GatewayError>(match self.fate(delivery, &state, client).await? {
-                None => None,
-                Some(Fate::Withdrawn) => Some(LOST_WITHDRAWN),
+            Ok::<_, GatewayError>(match self.needs_leaf(delivery, state.merged.as_deref(), client).await? {
+                false => Some(LOST_WITHDRAWN),
                 // No external commit passes while a removal is owed.
-                Some(_)
-                    if self.copy.rows.fork()?.owed.is_empty()
-                        && !self.stays_out(delivery, client)?
-                        && may_join().await?.may_join =>
+                true if self.copy.rows.fork()?.owed.is_empty()
+                    && !self.stays_out(delivery, client)?
+                    && may_join().await?.may_join =>
                 {
                     Some(LOST_JOIN)
                 }
-                Some(_) => Some(LOST_WAIT),
+                true => Some(LOST_WAIT),
             })
         };
         match fact.await {
@@ -224,38 +220,30 @@ impl Forkable {
         }
     }
 
-    /// `None` if the client was never added on a lost branch.
-    async fn fate(
+    /// Without a roster that knows the client's owner, only members can judge the inviter's permission.
+    async fn needs_leaf(
         &self,
         delivery: &Delivery,
-        state: &State,
+        roster: Option<&Replica>,
         client: &ClientId,
-    ) -> Result<Option<Fate>, GatewayError> {
-        let mut next = client.clone();
-        for step in 0..INVITERS_MAX {
-            let Some(lost) = self.copy.rows.lost(&next)? else {
-                return Ok((step > 0).then_some(Fate::Withdrawn));
-            };
-            let addition = &lost.addition;
-            if delivery
-                .directory
-                .run(Reach::Offline, |accounts| may_repeat(state, accounts, addition))
-                .await?
-            {
-                // The invitee may have been revoked or erased meanwhile, or have blocked its inviter.
-                let visible = delivery.directory.accounts(&addition.inviter, &[next.person()]).await?.devices;
-                return Ok(Some(match visible.iter().any(|device| device.client_id == next.as_bytes()) {
-                    false => Fate::Withdrawn,
-                    true if step == 0 => Fate::Repeat,
-                    true => Fate::Later,
-                }));
+    ) -> Result<bool, GatewayError> {
+        let person = Person::of(client);
+        let reader = match roster.filter(|roster| roster.knows(&person)) {
+            Some(roster) if roster.awaits(client) => {
+                let is_new = roster.tree().devices.iter().all(|device| *device.person() != person);
+                let inviter = roster.inviter_of(&person).filter(|_| is_new);
+                inviter
+                    .and_then(|inviter| ClientId::new(inviter.as_bytes().to_vec()).ok())
+                    .unwrap_or(client.clone())
             }
-            if addition.is_new_device || addition.is_withdrawn || state.members.contains(&addition.inviter) {
-                let waits = addition.is_new_device && !addition.is_withdrawn && lost.came_on_branch;
-                return Ok(Some(if waits { Fate::Later } else { Fate::Withdrawn }));
-            }
-            next = lost.addition.inviter;
-        }
-        Ok(Some(Fate::Withdrawn))
+            Some(_) => return Ok(false),
+            None => match self.copy.rows.lost(client)? {
+                Some(lost) if !lost.is_withdrawn => lost.inviter,
+                _ => return Ok(false),
+            },
+        };
+        // The invitee may have been revoked or erased meanwhile, or have blocked its inviter.
+        let visible = delivery.directory.accounts(&reader, &[client.person()]).await?.devices;
+        Ok(visible.iter().any(|device| device.client_id == client.as_bytes()))
     }
 }

@@ -12,7 +12,7 @@ mod report;
 mod watch;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -69,6 +69,8 @@ struct State {
     /// Rises with every change of a person.
     version: u64,
     requests: watch::Requests,
+    /// The devices that were signed out or revoked here since the start, the newest last. Their commits may be reported after that change.
+    retired: VecDeque<ClientId>,
 }
 
 struct Known {
@@ -149,6 +151,11 @@ impl SiteDirectory {
         !self.away.is_zero()
     }
 
+    /// Whether this site has signed out or revoked a device.
+    pub(crate) fn has_retired(&self, client: &ClientId) -> bool {
+        self.state.lock().retired.contains(client)
+    }
+
     pub(super) fn is_usable(&self) -> bool {
         self.state.lock().is_usable
     }
@@ -184,6 +191,11 @@ impl SiteDirectory {
         let until =
             if has_changes { u64::MAX } else { person.entry.as_ref().map_or(0, |entry| entry.restriction) };
         let before = state.people.remove(&id);
+        for client in person.revoked_devices() {
+            state.retired.retain(|other| other != client);
+            state.retired.push_back(client.clone());
+        }
+        state.retired.drain(..state.retired.len().saturating_sub(MAX_SITE_RESIDENTS));
         let restriction = (until > self.restrictions.last())
             .then(|| person.view().account.restriction(person.id.as_bytes()));
         let local = restriction.flatten().map(|restriction| {

@@ -152,6 +152,13 @@ impl Person {
         devices.collect()
     }
 
+    pub(super) fn revoked_devices(&self) -> impl Iterator<Item = &ClientId> {
+        self.changes().filter_map(|(_, offline)| match &offline.change {
+            account::OfflineChange::Revoke { client, .. } => Some(client),
+            _ => None,
+        })
+    }
+
     pub(super) fn view(&self) -> View {
         let mut view = View::default();
         if let Some(entry) = &self.entry {

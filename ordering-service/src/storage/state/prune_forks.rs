@@ -97,7 +97,7 @@ fn keep_outline(batch: &mut Batch<'_>, group: &Bytes, seq: u64, row: &RecordRow)
     let log::Entry { mut content, mut facts, .. } =
         Payloads::new(&batch.rows).payload(group, seq, row.place)?;
     // Not needed for a canonical commit, and unknown to older nodes.
-    facts.iter_mut().for_each(|facts| facts.removals = None);
+    facts.iter_mut().for_each(|facts| (facts.removals, facts.author_device) = (None, 0));
     if batch.rules()? < MEMBERSHIP {
         // Older nodes drop the field that they do not know, and all must store the same bytes.
         facts.iter_mut().for_each(|facts| facts.membership = None);

@@ -299,22 +299,7 @@ impl GroupDriver<'_> {
         if work.is_leaving() && actions != [Action::Leave] {
             return Err(Error::Leaving);
         }
-        let mut is_premature = false;
-        if let Work::Branching(work) = work {
-            is_premature = work.removes_an_absent_invitee(&actions)?;
-            actions
-                .iter()
-                .filter_map(Action::removes)
-                .for_each(|target| work.exclude_from_invitations(&target));
-        }
         let id = work.push_intents(Origin::User, is_whole, actions);
-        if is_premature {
-            // Only now, so that the call has withdrawn this client's own invitation.
-            let why = "the member to remove was added on a branch that the log does not have yet, and others may add them again; \
-                       ban the person, or repeat the removal when the gateway has reported that branch";
-            let keys = work.intents.keys(|intent| intent.id == id);
-            work.intents.fail(&keys, Error::Invalid(why.into()));
-        }
         self.invite_own_devices(work, id);
         Ok(self.attend(Some(self.group), id))
     }

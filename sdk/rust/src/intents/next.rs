@@ -92,8 +92,12 @@ pub(crate) struct Situation {
     pub(crate) is_submitting: bool,
     /// Removals that the cluster enforces.
     pub(crate) owed: Removals,
-    /// Removals that came too late for that.
-    pub(crate) late: Removals,
+    /// Leaves that the roster of a DeMLS group excludes.
+    pub(crate) excluded: Removals,
+    /// The roster has devices or roles that the tree lacks, and trying to add them is worthwhile.
+    pub(crate) is_incomplete: bool,
+    /// The log justifies some of these repairs. The others are made only for work that waits.
+    pub(crate) is_repair_decided: bool,
     pub(crate) revoked: RevokedMembers,
     pub(crate) first_item: Option<FirstItem>,
     pub(crate) has_proposals: bool,
@@ -125,8 +129,8 @@ pub(crate) enum Step {
     Commit(Vec<Key>),
     /// Carries out an intent that is not a commit.
     Perform(Key),
-    RemoveOwed,
-    RemoveLate,
+    /// Builds the commit that makes the owed removals, and moves the tree towards the roster.
+    Repair,
     /// Asks the gateway for revoked members, and builds their removal.
     RemoveRevoked,
     /// `is_needed`: a message waits, so there has to be a commit even if no proposal is fit for it.
@@ -147,10 +151,7 @@ impl Step {
     /// Whether it builds or submits an entry.
     fn writes(&self) -> bool {
         use Step::*;
-        matches!(
-            self,
-            Submit | Commit(_) | RemoveOwed | RemoveLate | CommitProposals { .. } | Send | FallBack
-        )
+        matches!(self, Submit | Commit(_) | Repair | CommitProposals { .. } | Send | FallBack)
     }
 }
 
@@ -277,17 +278,24 @@ fn as_member(
     let pays =
         encrypts || !wanted.is_empty() || matches!(goal, Goal::Changes | Goal::Everything | Goal::NoRevoked);
     match at.owed {
-        Removals::Make if pays => return (Step::RemoveOwed, Log::Unknown),
+        Removals::Make if pays => return (Step::Repair, Log::Unknown),
         Removals::Wait if pays && !is_idle && !matches!(goal, Goal::Changes | Goal::Member) => {
             return (Step::Blocked(Blocked::RemovalsFirst), Log::Fresh);
         }
         Removals::Wait if pays => return (Step::Done, Log::Stale),
         _ => {}
     }
+    if (at.excluded == Removals::Make || at.is_incomplete) && at.gateway != GatewayState::Behind && pays {
+        match (is_idle && is_background, at.is_repair_decided) {
+            (false, _) => return (Step::Repair, Log::Fresh),
+            (true, true) => return after_jitter(Step::Repair, Log::Fresh),
+            (true, false) => {}
+        }
+    }
     if let Some(removal) = queue.open().find(|row| row.holds_messages()).filter(|_| !is_idle) {
         // Proposals are not committed first, or their sender could put off its removal with more of them.
         let sends_deletion = at.first_item.is_some_and(|item| item.precedes_removals)
-            && !(at.has_pending || at.has_proposals || at.late != Removals::None)
+            && !(at.has_pending || at.has_proposals || at.excluded != Removals::None)
             && queue.open().all(|row| row.action != Action::NewRatchets);
         match at.revoked {
             _ if !sends_deletion => {}
@@ -298,9 +306,9 @@ fn as_member(
     }
     if let Some(item) = item {
         // A fallback state is checked for these removals by itself.
-        let late = if at.gateway == GatewayState::Current { at.late } else { Removals::None };
-        match (late, at.revoked) {
-            (Removals::Make, _) => return (Step::RemoveLate, Log::Fresh),
+        let excluded = if at.gateway == GatewayState::Current { at.excluded } else { Removals::None };
+        match (excluded, at.revoked) {
+            (Removals::Make, _) => return (Step::Repair, Log::Fresh),
             (Removals::Wait, _) => return (Step::Blocked(Blocked::RemovalsFirst), Log::Fresh),
             (_, RevokedMembers::Unknown | RevokedMembers::Present) => {
                 return (Step::RemoveRevoked, Log::Unknown);

@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use group_log::{StateId, person::person_of};
 
-use super::{Action, Cause, Departed, Key, Origin, Removal, State, StoredIntent, Target, withdraws};
+use super::{Action, Cause, Departed, Key, Origin, Removal, State, StoredIntent, withdraws};
 use crate::{
     error::Error,
     limits::MAX_INTENT_MEMBERS,
-    model::{Committed, MemberId, RoleChange},
+    model::{Committed, RoleChange},
 };
 
 /// The intents of one group, or of the account, ordered by their keys.
@@ -146,7 +146,7 @@ impl Queue {
         self.fail(if reasons.is_empty() { keys } else { &reasons }, error);
     }
 
-    /// The log has accepted the branch that leads to `state`.
+    /// The log has decided about the commit that leads to `state`.
     pub(crate) fn confirm_branch(&mut self, state: StateId) {
         let confirmed = self.keys(|row| row.provisional_in() == Some(state));
         self.end(&confirmed, &Ok(Committed::NothingToDo));
@@ -175,6 +175,11 @@ impl Queue {
     /// The client begins with a new state of the group. It will never learn the fate of its commits in the old one.
     pub(crate) fn resync(&mut self) {
         self.repeat(|row| row.provisional_in().is_some());
+        self.restart();
+    }
+
+    /// The client has a new leaf, so its pending commit and its proposal to leave have to be made again.
+    pub(crate) fn restart(&mut self) {
         for row in
             self.rows.iter_mut().filter(|row| matches!(row.state, State::InCommit(_) | State::Proposed))
         {
@@ -191,11 +196,6 @@ impl Queue {
         }
     }
 
-    /// These members have asked to leave, so no earlier invitation of them is made again.
-    pub(crate) fn withdraw_repetitions(&mut self, leaving: &Departed<'_>) {
-        self.withdraw(&Removal::Proposed(leaving), u64::MAX);
-    }
-
     /// Ends the stored removals that the log has made, so that a member who is invited again later stays.
     pub(crate) fn complete_removals(&mut self, departed: &Departed<'_>) {
         let is_made = |row: &StoredIntent| {
@@ -205,39 +205,6 @@ impl Queue {
         };
         let made = self.keys(is_made);
         self.end(&made, &Ok(Committed::NothingToDo));
-    }
-
-    /// Replaces an invitation by one for each of these devices, in the same call.
-    pub(crate) fn narrow_invitation(&mut self, key: Key, devices: Vec<MemberId>) {
-        let Some(row) = self.rows.iter().find(|row| row.key() == key).cloned() else { return };
-        let Action::Invite(invite) = &row.action else { return };
-        for device in devices {
-            let at = self.rows.partition_point(|other| other.id <= row.id);
-            let (part, action) =
-                (self.rows[at - 1].part + 1, Action::invite(Target::Device(device), invite.replaces));
-            self.rows.insert(at, StoredIntent { part, action, ..row.clone() });
-        }
-        self.end(&[key], &Ok(Committed::NothingToDo));
-    }
-
-    /// Adapts the invitations that wait to be repeated to a removal in the log.
-    pub(crate) fn revise_repeated_invitations(&mut self, departed: &Departed<'_>) {
-        // Somebody else has added the person, so the invitation would only bring back the removed device.
-        let made = self.keys(|row| {
-            row.is_repeat
-                && row.state == State::Queued
-                && matches!(&row.action, Action::Invite(invite) if !invite.replaces && departed.is_part_of(&invite.target))
-        });
-        self.end(&made, &Ok(Committed::NothingToDo));
-        // The leaves to replace are gone. Any later leaf of the invitee is somebody else's repetition.
-        for row in self.rows.iter_mut().filter(|row| row.is_repeat) {
-            if let Action::Invite(invite) = &mut row.action
-                && departed.completes(&invite.target)
-            {
-                invite.replaces = false;
-                invite.leaves.iter_mut().for_each(|leaf| leaf.replaces = false);
-            }
-        }
     }
 
     fn withdraw(&mut self, removal: &Removal<'_>, before: u64) {
@@ -265,6 +232,22 @@ impl Queue {
         };
         let rest = self.keys(is_rest);
         self.end(&rest, &outcome);
+    }
+
+    /// Reports that a change has not counted, although its call `id` has succeeded.
+    pub(crate) fn report(&mut self, id: u64, action: Action, error: Error) {
+        let (origin, state) = (Origin::User, State::Queued);
+        let intent = StoredIntent {
+            id,
+            part: 0,
+            action,
+            origin,
+            state,
+            is_whole: false,
+            is_repeat: false,
+            attempts: 0,
+        };
+        self.ended.push(Ended { intent, outcome: Err(Arc::new(error)) });
     }
 
     /// Replaces the whole queue with the intent to delete the group that the call `id` was to create.

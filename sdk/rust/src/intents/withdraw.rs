@@ -32,11 +32,6 @@ impl<'a> Departed<'a> {
         self.clients.contains(id) || self.people.contains(person_of(id))
     }
 
-    /// Whether the target is a person who has lost some devices and keeps others.
-    pub(super) fn is_part_of(&self, target: &Target) -> bool {
-        self.clients.iter().any(|client| target.covers(client)) && !self.completes(target)
-    }
-
     /// Whether nothing of the target is left in the group.
     pub(super) fn completes(&self, target: &Target) -> bool {
         match target {
@@ -51,10 +46,6 @@ impl<'a> Departed<'a> {
 pub(crate) enum Cause {
     /// From a commit, on whichever branch.
     Commit,
-    /// From a commit that says that it only repeats what a lost branch did.
-    Owed,
-    /// From a commit for the log that may be such a repetition by an older client.
-    PossiblyOwed,
     /// From the state that it has resynced into.
     Resync,
 }
@@ -63,8 +54,6 @@ pub(crate) enum Cause {
 pub(crate) enum Removal<'a> {
     /// The user has just asked for it.
     Requested(&'a Target),
-    /// The members have proposed it themselves.
-    Proposed(&'a Departed<'a>),
     /// It has happened.
     Seen(&'a Departed<'a>, Cause),
 }
@@ -83,17 +72,9 @@ pub(crate) fn withdraws(
         (Removal::Requested(Target::Person(person)), Action::Roles(RoleChange::Assign(of, _))) => {
             of == person && intent.action.removes().is_none()
         }
-        (Removal::Proposed(leaving), Action::Invite(invite)) => {
-            leaving.includes(&invite.target) && (intent.is_repeat || intent.provisional_in().is_some())
-        }
         (Removal::Seen(departed, cause), Action::Invite(invite)) => {
-            let is_expected = match cause {
-                Cause::Commit => false,
-                Cause::Owed => true,
-                Cause::PossiblyOwed => intent.is_repeat && invite.replaces,
-                // The invitee was only ever a member in a state that has lost.
-                Cause::Resync => intent.is_repeat && !invite.replaces,
-            };
+            // The invitee was only ever a member in a state that has lost.
+            let is_expected = *cause == Cause::Resync && intent.is_repeat && !invite.replaces;
             let follows_own_removal = || {
                 let earlier = queue.iter().filter(|other| other.id < intent.id);
                 earlier.filter_map(|other| other.action.removes()).any(|of| of.covers(&invite.target.id().0))

@@ -3,13 +3,11 @@
 //! A site reports handshakes ahead of its messages. Without this list, readers could not tell what a member wrote before a removal from
 //! what it wrote afterwards.
 
-use group_log::{EntryId, flags};
+use group_log::{EntryId, flags, merge::split_authenticated_data};
 use prost::Message;
 
 use crate::limits::{MAX_BACKLOG_MESSAGES, MAX_BACKLOGS};
 
-/// Differs from the prefix of flags, so older clients and gateways ignore the list.
-const PREFIX: &[u8] = b"backlog v1";
 /// The sender chooses both messages of a collision, so 16 bytes would be too few.
 pub(crate) const ID_BYTES: usize = 20;
 /// More than the longest valid list.
@@ -46,9 +44,8 @@ impl Backlogs {
         Backlogs { all }
     }
 
-    /// Empty if there is nothing to list.
-    pub(crate) fn authenticated_data(&self) -> Vec<u8> {
-        if self.all.is_empty() { Vec::new() } else { [PREFIX, &self.encode_to_vec()].concat() }
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
     }
 
     /// The lists in a handshake message. Malformed ones list nothing.
@@ -57,7 +54,9 @@ impl Backlogs {
     }
 
     fn read(data: &[u8]) -> Option<Self> {
-        let read = Self::decode(data.strip_prefix(PREFIX).filter(|data| data.len() <= MAX_BYTES)?).ok()?;
+        let read =
+            Self::decode(Some(split_authenticated_data(data)?.1).filter(|lists| lists.len() <= MAX_BYTES)?)
+                .ok()?;
         let bytes: usize = read.iter().map(|(_, ids)| ids.len()).sum();
         (read.all.len() <= MAX_BACKLOGS && bytes <= MAX_BACKLOG_MESSAGES * ID_BYTES).then_some(read)
     }
@@ -74,6 +73,10 @@ mod tests {
 
     use super::*;
 
+    fn framed(lists: &Backlogs) -> Vec<u8> {
+        [b"backlog v1", &lists.encode_to_vec()[..]].concat()
+    }
+
     fn entry(number: usize) -> EntryId {
         EntryId(std::array::from_fn(|index| number.to_le_bytes()[index % 8]))
     }
@@ -87,7 +90,7 @@ mod tests {
         for senders in [1, MAX_BACKLOGS, 10 * MAX_BACKLOGS] {
             let written =
                 Backlogs::new((0..10 * MAX_BACKLOG_MESSAGES).map(|n| (sender(n % senders), entry(n))));
-            let read = Backlogs::read(&written.authenticated_data()).unwrap();
+            let read = Backlogs::read(&framed(&written)).unwrap();
             assert_eq!(read, written);
             let (first, ids) = read.iter().next().unwrap();
             let expected =
@@ -102,10 +105,9 @@ mod tests {
             all: vec![Backlog { sender: sender(0), ids: vec![7; ids * ID_BYTES] }; senders],
         };
         for over in [list(MAX_BACKLOGS + 1, 1), list(2, MAX_BACKLOG_MESSAGES / 2 + 1)] {
-            assert_eq!(Backlogs::read(&over.authenticated_data()), None);
+            assert_eq!(Backlogs::read(&framed(&over)), None);
         }
-        let data = list(1, 3).authenticated_data();
+        let data = framed(&list(1, 3));
         assert!((0..data.len()).all(|end| Backlogs::read(&data[..end]).unwrap_or_default().all.is_empty()));
-        assert!(Backlogs::new([]).authenticated_data().is_empty());
     }
 }

@@ -20,15 +20,18 @@ pub struct ForkRecord {
     pub stable: u64,
     /// Members that must be removed before any other change.
     pub owed: Vec<OwedRemoval>,
-    /// The changes that this client made on losing branches and will repeat. This is a view of its intents,
+    /// The changes that were made on losing branches, and that this client will repeat. This is a view that is
     /// filled in by [`Store::group_record`](super::Store::group_record).
     #[serde(skip)]
     pub again: Again,
     /// Removals that branch commits made, as this client read them itself. Forgotten with the commit.
     pub(crate) removals: Vec<Removal>,
-    /// Those that the log has recorded as `Late`, or may, until they are made again. At most one for each pair of members.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) late_removals: Vec<Removal>,
+    /// How the current state differs from the roster. It is stored so that a quiet group need not be loaded.
+    #[serde(default, skip_serializing_if = "Repairs::is_empty")]
+    pub(crate) repairs: Repairs,
+    /// Removals that were not repaired when this client got a new leaf, or was upgraded. Its next roster starts with them.
+    #[serde(default, rename = "late_removals", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) inherited_removals: Vec<InheritedRemoval>,
     /// This client has resynced, and the log has had nothing but resyncs since. So a removal may be owed for a branch that it has not read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_owe_unseen: bool,
@@ -51,9 +54,31 @@ pub struct ForkRecord {
     /// Clients that commits outside the log have added, as this client read them itself. Forgotten with the commit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) additions: Vec<Addition>,
-    /// Those that the log has put aside, until they are made again or no longer stand.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) lost_additions: Vec<Addition>,
+    /// Additions that were not repaired when this client was upgraded from a version without a roster.
+    #[serde(default, rename = "lost_additions", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) inherited_additions: Vec<Addition>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Repairs {
+    /// The first of the devices that await a leaf.
+    pub(crate) add: Vec<MemberId>,
+    /// The first of the devices whose leaves have to go before the next message.
+    pub(crate) remove: Vec<MemberId>,
+    pub(crate) roles: bool,
+    /// The log justifies some of it. The rest follows from handshakes that the log has not decided yet.
+    pub(crate) is_decided: bool,
+}
+
+impl Repairs {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.add.is_empty() && self.remove.is_empty() && !self.roles
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct InheritedRemoval {
+    pub(crate) member: MemberId,
 }
 
 /// A site offers the Welcome of a branch again and again. Using it twice would use this client's message keys twice.
@@ -114,12 +139,6 @@ pub(crate) struct Removal {
     pub(crate) commit: [u8; 32],
     pub(crate) by: MemberId,
     pub(crate) member: MemberId,
-    /// That commit or a later one has added the member again.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_undone: bool,
-    /// It only repeats the removal of a lost branch.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) was_owed: bool,
     /// The member has proposed it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_leave: bool,
@@ -134,7 +153,7 @@ pub struct OwedRemoval {
     pub member: MemberId,
 }
 
-/// Changes that a client made on a losing branch and has to repeat.
+/// Changes that were made on a losing branch, and have to be repeated.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Again {
     /// Clients to add, with fresh KeyPackages.
@@ -192,10 +211,6 @@ impl ForkRecord {
         StateId::from_slice(&self.current).ok()
     }
 
-    pub(crate) fn last_sent(&self) -> Option<LastSent> {
-        self.last_sent
-    }
-
     pub(crate) fn last_sent_in(&self, state: &StateId) -> Option<LastSent> {
         self.last_sent.filter(|last| last.state == state.0)
     }
@@ -213,35 +228,13 @@ impl ForkRecord {
         }
     }
 
-    pub(crate) fn note_removal(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>, is_undone: bool) {
-        let (by, member) = (MemberId(by.to_vec()), MemberId(member));
+    pub(crate) fn note_removal(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>, is_leave: bool) {
         self.removals.push(Removal {
             commit: commit.0,
-            by,
-            member,
-            is_undone,
-            was_owed: false,
-            is_leave: false,
+            by: MemberId(by.to_vec()),
+            member: MemberId(member),
+            is_leave,
         });
-    }
-
-    pub(crate) fn note_leave(&mut self, commit: EntryId, by: &[u8], member: Vec<u8>) {
-        self.note_removal(commit, by, member, false);
-        self.removals.last_mut().into_iter().for_each(|removal| removal.is_leave = true);
-    }
-
-    /// Keeps the removals of such members that these commits made beyond the commits themselves.
-    pub(crate) fn keep_late_removals(&mut self, commits: &[EntryId], is_meant: impl Fn(&Removal) -> bool) {
-        let made = self.removals.iter().filter(|r| !r.is_undone && commits.contains(&EntryId(r.commit)));
-        for removal in made.filter(|r| !r.was_owed && is_meant(r)) {
-            if !self
-                .late_removals
-                .iter()
-                .any(|late| (&late.by, &late.member) == (&removal.by, &removal.member))
-            {
-                self.late_removals.push(removal.clone());
-            }
-        }
     }
 
     /// Whether one of these commits removed such a member, as far as they were read.

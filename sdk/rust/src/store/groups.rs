@@ -73,6 +73,9 @@ impl Store {
         let mut record = read_record(self.db(), group)?;
         if let Some(fork) = record.as_mut().and_then(|record| record.fork.as_mut()) {
             fork.again = Again::of(&super::intents::read(self.db(), Some(group))?);
+            fork.again.add.extend(fork.repairs.add.iter().cloned());
+            fork.again.remove.extend(fork.repairs.remove.iter().cloned());
+            fork.again.update |= fork.repairs.roles;
         }
         Ok(record)
     }
@@ -108,6 +111,7 @@ pub(crate) fn delete_state(db: &Connection, group: &GroupId) -> Result<(), Store
     for table in [
         "groups",
         "outlines",
+        "rosters",
         "intents",
         "demls_records",
         "branch_entries",

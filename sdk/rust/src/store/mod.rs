@@ -47,6 +47,7 @@ pub(crate) mod pages;
 mod records;
 #[cfg(not(target_family = "wasm"))]
 mod release;
+pub(crate) mod rosters;
 pub(crate) mod rows;
 mod schema;
 pub(crate) mod search;
@@ -91,7 +92,7 @@ pub use self::{
     records::{GroupRecord, Pending, PendingKind, Recipient, Resolution, Resolved, Status},
 };
 pub(crate) use self::{
-    fork::{Addition, BranchWelcome, Delivered, Removal, Uploaded},
+    fork::{Addition, BranchWelcome, Delivered, InheritedRemoval, Removal, Repairs, Uploaded},
     groups::GroupUpdate,
     history::Rank,
     messages::NewMessage,

@@ -10,7 +10,7 @@ const APPLICATION_ID: i32 = 0x4343_4454;
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
 ///
 /// A script has to take the same time for any history. Those up to version 13 do not, so [`migration`](super::migration) runs them on empty tables.
-pub(super) const VERSIONS: [&str; 17] = [
+pub(super) const VERSIONS: [&str; 18] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -434,6 +434,10 @@ pub(super) const VERSIONS: [&str; 17] = [
     );
     CREATE INDEX import_parts_by_task ON import_parts (task);
     CREATE INDEX import_parts_by_group ON import_parts (group_id, first_number);
+    ",
+    "
+    -- See store::rosters. A group gets its row when it is next loaded.
+    CREATE TABLE rosters (group_id BLOB PRIMARY KEY, roster BLOB NOT NULL);
     ",
 ];
 

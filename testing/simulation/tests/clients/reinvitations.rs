@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use mls_client::{
-    GroupId, LeftReason, Notice, Options, Status, Transport,
+    GroupId, LeftReason, Notice, Options, Status,
     app::{Group, Invitations},
 };
 use tokio::time::sleep;
@@ -106,6 +106,13 @@ impl<'s> Story<'s> {
         self.members[member].transport.faults().lose_uploads = false;
     }
 
+    /// A device joins the groups that its person has joined since it has left them. Ann reads the result.
+    async fn look_for_own_groups(&self, device: usize) {
+        self.members[device].transport.faults().has_accounts = true;
+        _ = self.members[device].join_own_groups().await;
+        self.finish(&[ANN]).await;
+    }
+
     async fn install_ashore(&self, name: &str) {
         let transport = Arc::new(self.service.transport(name, ANN).gateway().clone());
         let app = new_app(self.service, name, Invitations::Accept, transport, 0);
@@ -188,7 +195,6 @@ async fn repeat_the_removal_on_both_sides(story: &Story<'_>, first: usize) {
     story.members[EVE].sync(&story.id).await.unwrap();
     story.cut().await;
     story.finish(&[EVE, ANN]).await;
-    assert!(!story.has_bob(EVE) && !story.has_bob(ANN));
     story.reconnect().await;
     story.run(first).await;
     assert!(story.has_bob(first));
@@ -252,8 +258,7 @@ async fn remove_one_device(service: &Service, is_new: bool, visitors: &[usize], 
     story.run(first).await;
     assert!(story.has_bob(first));
     story.settle().await;
-    assert!(members[SPARE].rejoin(id).await.is_err());
-    assert!(members[SPARE].transport.gateway().get_group_info(id.to_bytes()).await.is_err());
+    story.look_for_own_groups(SPARE).await;
     assert_eq!((story.has(ANN, BOB), story.has(ANN, SPARE)), (true, false));
     assert_eq!([shows(cid, "aboard"), shows(phone, "after"), shows(spare, "after")], [true, true, false]);
 
@@ -519,7 +524,6 @@ fn a_removal_that_is_repeated_further_along_a_new_branch_does_not_withdraw_the_i
         running.stop().await;
         story.cut().await;
         remover.remove_gone(id).await.unwrap();
-        assert!(!story.has_bob(EVE));
         assert!(remover.group(id).unwrap().epoch > story.members[ANN].group(id).unwrap().epoch + 1);
         story.finish(&[DEE]).await;
         story.reconnect().await;
@@ -641,27 +645,23 @@ fn the_inviter_does_not_bring_back_a_device_that_it_removes_after_a_short_contac
 }
 
 #[test]
-fn removing_an_invitee_of_an_unreported_branch_fails_instead_of_doing_nothing() {
+fn an_invitee_of_an_unreported_branch_can_be_removed_after_a_short_contact() {
     simulate_with_a_site(async |service| {
         let story = Story::with_two_devices(service, true).await;
         let [ann, _, dee, ..] = &handles(&story.members[..BOB], &story.id)[..] else { panic!() };
         dee.invite(&["bob"]).await.unwrap();
         ann.update().await.unwrap();
         make_short_contact(&story, DEE).await;
-        for removed in ["bob;device=spare", "bob"] {
-            assert!(dee.remove(&[removed]).await.unwrap_err().message.contains("repeat the removal"));
-        }
+        dee.remove(&["bob"]).await.unwrap();
         story.reconnect().await;
         story.run(CID).await;
-        story.finish(&[DEE]).await;
-        dee.remove(&["bob"]).await.unwrap();
         story.settle().await;
         assert!(!story.has_bob(ANN) && !story.has(ANN, SPARE));
     });
 }
 
 #[test]
-fn a_post_that_would_follow_the_repeated_removal_fails_and_can_be_retried() {
+fn a_post_of_a_returning_member_arrives_although_the_log_replaces_its_leaf_meanwhile() {
     simulate_with_a_site(async |service| {
         let story = invited_again(service).await;
         let groups = handles(&story.members, &story.id);
@@ -674,10 +674,7 @@ fn a_post_that_would_follow_the_repeated_removal_fails_and_can_be_retried() {
         story.reconnect().await;
         story.settle().await;
 
-        assert!(groups[BOB].item(&post).unwrap().unwrap().failure.is_some());
-        groups[BOB].retry(&post).await.unwrap();
-        groups[BOB].flush().await.unwrap();
-        heal(service, &story.id, &story.members).await;
+        assert!(groups[BOB].item(&post).unwrap().unwrap().failure.is_none());
         assert_eq!([ANN, CID, DEE, EVE, BOB].map(|member| shows(&groups[member], "aboard")), [true; 5]);
     });
 }
@@ -725,8 +722,7 @@ async fn assert_only_the_other_device_returns(story: &Story<'_>, removed: usize)
     story.reconnect().await;
     story.settle().await;
     let (device, other) = (&story.members[removed], BOB + SPARE - removed);
-    assert!(device.transport.gateway().get_group_info(story.id.to_bytes()).await.is_err());
-    story.finish(&[ANN]).await;
+    story.look_for_own_groups(removed).await;
     assert_eq!((story.has(ANN, other), story.has(ANN, removed)), (true, false));
 
     story.install_ashore(str::from_utf8(device.id().as_bytes()).unwrap()).await;

@@ -303,7 +303,10 @@ fn a_removal_that_a_traveller_has_read_holds_wherever_they_go_next() {
         drop(members.remove(0));
         members.insert(0, service.open("tom", next, options));
         let [tom, _, cid, dee] = &members[..] else { unreachable!() };
-        assert_waits(tom.send(group, "secret").await, if next == SHIP { "not decided" } else { "removals" });
+        match tom.send(group, "secret").await {
+            sent if next == SHIP => assert_waits(sent, "not decided"),
+            sent => _ = sent.unwrap(),
+        }
         dee.move_to(next);
         finish(dee, group).await;
         heal(service, group, &members).await;

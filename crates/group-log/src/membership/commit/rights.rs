@@ -10,6 +10,7 @@ use crate::{
         Act, Denial, Departure, Due, Extensions, KeyCheck, LostRemoval, NewLeaf, Origin, Proof, Proposal,
         Proposer, Published, Route,
     },
+    merge::Device,
     roles::{Denied, Right, Role, Roles, check_state},
     roster::Handshakes,
 };
@@ -35,12 +36,25 @@ impl Commit<'_> {
     }
 
     pub(super) fn is_admin(&self, client: &ClientId) -> bool {
-        self.judge.state.roles.as_ref().is_some_and(|roles| roles.role(client.as_bytes()) == Role::Admin)
+        self.roles().any(|roles| roles.role(client.as_bytes()) == Role::Admin)
+    }
+
+    /// The roles that bind the handshake. A demotion on a lost branch holds before any member has repaired the tree.
+    fn roles(&self) -> impl Iterator<Item = &Roles> {
+        let is_bound = self.handshake.route == Route::Submitted;
+        self.judge.state.roles.iter().chain(is_bound.then(|| self.judge.merged_roles()).flatten())
+    }
+
+    /// Whether the roster awaits this leaf.
+    fn is_awaited(&self, leaf: &NewLeaf) -> bool {
+        self.judge.state.merged.as_ref().zip(leaf.client.as_ref()).is_some_and(|(merged, client)| {
+            merged.awaits(client) && !merged.excludes(&Device::with_key(client.clone(), &leaf.key))
+        })
     }
 
     fn require(&self, by: Proposer, right: Right) -> Result<(), Denied> {
         let actor = self.actor(by).map_or(&[][..], ClientId::as_bytes);
-        self.judge.state.roles.as_ref().map_or(Ok(()), |roles| roles.check(actor, right))
+        self.roles().try_for_each(|roles| roles.check(actor, right))
     }
 
     pub(super) fn check_rights(&self) -> Result<(), Denial> {
@@ -56,13 +70,18 @@ impl Commit<'_> {
         proposals.iter().try_for_each(|proposal| self.check_proposal(proposal))?;
         let author = &self.handshake.author;
         if joins && !self.judge.is_participant(&author.person()) {
-            if state.roles.as_ref().is_some_and(|roles| roles.role(author.as_bytes()) == Role::Banned) {
+            if self.roles().any(|roles| roles.role(author.as_bytes()) == Role::Banned) {
                 return Err(Denied::Banned.into());
             }
             self.require(Proposer::Signer, Right::Add)?;
         }
         let mut entering = self.added.iter().filter_map(|added| added.leaf.client.as_ref());
-        if entering.any(|client| state.held_bans.contains(&client.person())) && !self.sets_roles() {
+        let is_banned = |client: &ClientId| {
+            state.held_bans.contains(&client.person())
+                || (self.extensions().is_none()
+                    && self.roles().any(|roles| roles.role(client.as_bytes()) == Role::Banned))
+        };
+        if entering.any(is_banned) && !self.sets_roles() {
             return Err(Denied::Banned.into());
         }
         if proposals.is_empty() && !joins { Ok(()) } else { self.check_next_state() }
@@ -81,9 +100,9 @@ impl Commit<'_> {
             client.zip(self.actor(*by)).is_some_and(|(client, actor)| client.person() == actor.person())
         };
         let right = match act {
-            Act::Add(leaf) if is_own(leaf.client.as_ref()) => return Ok(()),
+            Act::Add(leaf) if is_own(leaf.client.as_ref()) || self.is_awaited(leaf) => return Ok(()),
             Act::Add(_) => Right::Add,
-            Act::Remove(_) if judge.state.roles.is_none() => return Ok(()),
+            Act::Remove(_) if self.roles().next().is_none() => return Ok(()),
             Act::Remove(index) if is_own(judge.client(*index)) || !judge.is_live(*index) => return Ok(()),
             Act::Remove(index) if judge.client(*index).is_some_and(|client| self.is_admin(client)) => {
                 Right::GiveRoles
@@ -154,7 +173,9 @@ impl Commit<'_> {
             return if state.roles.is_some() { Err(Denied::Admins.into()) } else { Ok(()) };
         };
         let members = self.members_after();
+        let repaired = || state.merged.as_ref()?.roles_for(state.roles.as_ref(), &members);
         match (&state.roles, set) {
+            (_, Some(_)) if self.handshake.is_commit && repaired().as_ref() == Some(next) => {}
             (None, Some((by, _))) => self.check_first_roles(by)?,
             // Any committer names the heir of an admin who goes.
             (Some(roles), Some(_)) if self.handshake.is_commit && *next == roles.among(&members) => {}

@@ -4,6 +4,7 @@ mod invariants;
 mod limits;
 mod reference;
 mod repairs;
+mod replicas;
 mod search;
 mod stories;
 mod world;

@@ -256,9 +256,9 @@ impl GroupDriver<'_> {
             let differs = match wants_public_handshakes(error) {
                 true => work.use_public_handshakes()?,
                 false if work.skip_proposals(pending.epoch)? => true,
-                // New devices that the user did not ask for must not delay a removal.
+                // New devices and roles that the user did not ask for must not delay a removal.
                 false => {
-                    !pending.intent.add.is_empty()
+                    (!pending.intent.add.is_empty() || (pending.intent.update && !pending.intent.proposals))
                         && work.intents.in_commit(pending.state_id()).is_empty()
                         && self.pause_new_devices()
                 }

@@ -7,10 +7,10 @@
 use std::{sync::Arc, time::Duration};
 
 use concordat_proto::log::v1::Reason;
-use group_log::StateId;
+use group_log::{StateId, roles::Role};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{GroupDriver, commits::is_full, leave::is_dead_end};
+use super::{GroupDriver, commits::is_full, leave::is_dead_end, repair::Stalled};
 use crate::{
     client::{Retries, counters::Tally, retry::Budget},
     error::Error,
@@ -68,7 +68,8 @@ pub(super) struct Run {
     pub(super) claim_id: Option<[u8; 16]>,
     /// Where a gateway that is behind takes the next submission.
     pub(super) fallback: Option<demls::Fallback>,
-    pub(super) has_compared: bool,
+    /// The repairs of which this run could make no more.
+    pub(super) stalled: Option<Stalled>,
 }
 
 /// How a step has ended.
@@ -129,7 +130,7 @@ impl GroupDriver<'_> {
             submitted: None,
             claim_id: None,
             fallback: None,
-            has_compared: false,
+            stalled: None,
         })
     }
 
@@ -207,7 +208,7 @@ impl GroupDriver<'_> {
             Ok(Planned::Other(Step::Submit)) => self.submit_pending(run, guard).await,
             Ok(Planned::Other(Step::CompareCommits)) => Box::pin(self.compare_commits(run)).await,
             Ok(Planned::Other(Step::AwaitResponse)) => Ok(Flow::Wait),
-            Ok(Planned::Other(Step::RemoveOwed)) => self.remove_owed(run).await,
+            Ok(Planned::Other(Step::Repair)) => Box::pin(self.repair(run)).await,
             Ok(Planned::Other(Step::RemoveRevoked)) => self.remove_revoked(run).await,
             Ok(Planned::Other(Step::Prepare(keys))) => {
                 *guard = None;
@@ -255,31 +256,29 @@ impl GroupDriver<'_> {
             _ => Standing::Out,
         };
         let (is_member, first) = (standing == Standing::Member, work.first_item());
-        let (owed, late) = match work {
+        let (owed, (excluded, is_incomplete), is_repair_decided) = match work {
             Work::Branching(work) if is_member => {
-                let late =
-                    first.map(|_| demls::late_removals(work, self.client_id().as_bytes())).transpose()?;
-                (demls::owed_removals(work, self.client_id()).0, late.map_or(Removals::None, |late| late.0))
+                let repairs = &work.fork.repairs;
+                (
+                    demls::owed_removals(work, self.client_id()).0,
+                    self.open_repairs(repairs, run),
+                    repairs.is_decided,
+                )
             }
-            _ => (Removals::None, Removals::None),
+            _ => (Removals::None, (Removals::None, false), false),
         };
         let asks = !record.leaving && !run.is_revocation_unanswered;
         Ok(Situation {
             standing,
             log: if self.is_unchecked() { Log::Stale } else { run.log },
-            gateway: self.gateway_state(work, run)?,
+            gateway: self.gateway_state(run),
             has_pending: record.pending.is_some(),
             is_submitting: self.state().is_submitting(),
             owed,
-            late,
-            revoked: match work {
-                _ if !asks => RevokedMembers::Absent,
-                _ if work.is_unanswered(&self.committer(run)) => self.revoked_members(),
-                Work::Branching(work) if run.goal == Goal::Everything && work.has_lost_additions() => {
-                    RevokedMembers::Present
-                }
-                _ => self.revoked_members(),
-            },
+            excluded,
+            is_incomplete,
+            is_repair_decided,
+            revoked: if asks { self.revoked_members() } else { RevokedMembers::Absent },
             first_item: first.map(|(item, precedes_removals)| FirstItem {
                 precedes_removals: precedes_removals && run.revocation_requests <= REQUESTS_PER_REVOCATION,
                 // A deletion that replaces the first message also has its place among the changes.
@@ -316,10 +315,6 @@ impl GroupDriver<'_> {
         let by = self.committer(run);
         let built = match (step, &mut *work) {
             (Step::Commit(keys), work) => work.commit_intents(keys, &by)?,
-            (Step::RemoveLate, Work::Branching(branching)) => {
-                let draft = Draft::removing(demls::late_removals(branching, self.client_id().as_bytes())?.1);
-                work.commit_draft(&draft, &by)?
-            }
             (&Step::CommitProposals { is_needed }, work) => {
                 let built = work.commit_draft(&Draft::of_proposals(is_needed), &by)?;
                 run.has_tried_proposals = built == Built::Settled;
@@ -384,14 +379,19 @@ impl GroupDriver<'_> {
         Flow::Next
     }
 
-    /// All members see the same work, and the one with the shortest pause does it. For a name the pauses grow
-    /// with the group, and members with the right to rename go first.
+    /// All members see the same work, and the one with the shortest pause does it. For a name or a repair the pauses grow
+    /// with the group, and members with the right to make the change go first.
     fn draw_jitter(&self, work: &Work<'_>) -> Result<Instant, Error> {
         let (mut least, mut spread) = (Duration::ZERO, PROPOSAL_COMMIT_DELAY);
-        if !work.outbox.is_empty() {
+        let (me, repairs) = (
+            self.client_id().as_bytes(),
+            matches!(work, Work::Branching(work) if work.fork.repairs.is_decided),
+        );
+        if repairs || !work.outbox.is_empty() {
             let (members, roles) = work.look(|mls| (mls.members().count(), roles::of(mls)))?;
             spread *= members.div_ceil(LARGE_GROUP_MEMBERS) as u32;
-            if !may_name(roles.as_ref(), self.client_id().as_bytes()) {
+            let is_admin = roles.as_ref().is_none_or(|roles| roles.role(me) == Role::Admin);
+            if !(if repairs { is_admin } else { may_name(roles.as_ref(), me) }) {
                 least = PROPOSAL_COMMIT_DELAY;
             }
         }
@@ -409,6 +409,13 @@ impl GroupDriver<'_> {
         let is_wanted = matches!(run.goal, Goal::NoRevoked | Goal::Everything);
         if is_wanted && run.is_revocation_unanswered && self.revoked_members() == RevokedMembers::Present {
             return Err(CallError::lost("the request for revoked members timed out").into());
+        }
+        if matches!(run.goal, Goal::Changes | Goal::Everything)
+            && run.stalled.as_ref().is_some_and(|of| of.is_unanswered)
+        {
+            return Err(
+                CallError::lost("the devices of a lost branch cannot be added without a quorum").into()
+            );
         }
         Ok(Flow::Done)
     }

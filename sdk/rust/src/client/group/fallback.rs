@@ -21,19 +21,12 @@ use crate::{
 };
 
 impl GroupDriver<'_> {
-    pub(super) fn gateway_state(&self, work: &Work<'_>, run: &Run) -> Result<GatewayState, Error> {
-        // After a restart, only the last message shows that this client may have sent in a fallback state.
-        let may_have_fallen_back = || match work {
-            Work::Branching(work) if !run.has_compared && !work.outbox.is_empty() => {
-                work.removals_behind_last_message().map(|removals| !removals.is_empty())
-            }
-            _ => Ok(false),
-        };
-        Ok(match (self.is_gateway_behind(), &run.fallback) {
+    pub(super) fn gateway_state(&self, run: &Run) -> GatewayState {
+        match (self.is_gateway_behind(), &run.fallback) {
+            (false, _) => GatewayState::Current,
+            (true, None) => GatewayState::WasBehind,
             (true, Some(_)) => GatewayState::Behind,
-            (false, _) if !may_have_fallen_back()? => GatewayState::Current,
-            _ => GatewayState::WasBehind,
-        })
+        }
     }
 
     pub(super) fn is_gateway_behind(&self) -> bool {
@@ -71,7 +64,6 @@ impl GroupDriver<'_> {
             run.fallback = Some(Fallback { state, skips_keys });
         }
         self.state().is_gateway_behind.store(is_behind, Relaxed);
-        run.has_compared = true;
         Ok(Flow::Next)
     }
 

@@ -49,6 +49,14 @@ fn owed_leaves(entry: &pb::Entry) -> Vec<u32> {
     }
 }
 
+fn author_devices(entry: &pb::Entry) -> Vec<u8> {
+    match entry.content.as_ref().and_then(|content| content.content.as_ref()) {
+        Some(pb::content::Content::Side(side)) => side.author_devices.to_vec(),
+        Some(pb::content::Content::Late(late)) => late.author_devices.to_vec(),
+        _ => Vec::new(),
+    }
+}
+
 /// Reading back an own message gives the app nothing new, and is repeated after a power loss. It must not add
 /// a sync to each send.
 fn durability(are_own_messages: bool) -> Durability {
@@ -166,9 +174,9 @@ impl GroupDriver<'_> {
             [] => Vec::new(),
             ids => self.bodies(ids).await?,
         };
-        let owed_leaves = owed_leaves(&entry);
+        let (owed_leaves, author_devices) = (owed_leaves(&entry), author_devices(&entry));
         let accepted_ms = entry.accepted_ms;
-        Ok(Followed { entry: log_entry(entry, bodies)?, owed_leaves, accepted_ms })
+        Ok(Followed { entry: log_entry(entry, bodies)?, owed_leaves, author_devices, accepted_ms })
     }
 
     fn apply_batch(&self, batch: &[Followed]) -> Result<(), Error> {

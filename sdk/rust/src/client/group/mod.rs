@@ -20,6 +20,7 @@ mod messages;
 mod new_devices;
 mod prepare;
 mod provenance;
+mod repair;
 mod replaced_log;
 mod resync;
 mod revoked;
@@ -121,6 +122,7 @@ struct GroupState {
     /// There may be new work.
     changed: Notify,
     revoked: Mutex<Knowledge>,
+    repairs: Mutex<repair::Attempts>,
     /// The group was read from the file, which may be an old copy. The log is read before anything is
     /// encrypted.
     is_unchecked: AtomicBool,
@@ -300,8 +302,8 @@ impl<'c> GroupDriver<'c> {
         let has_new_timeline = changed || !events.is_empty();
         for event in &events {
             self.tally().event(&event.kind);
-            if matches!(event.kind, EventKind::WentBack { .. }) {
-                // Members that the lost branch had removed are back.
+            if matches!(event.kind, EventKind::WentBack { .. } | EventKind::PutAside { late: true, .. }) {
+                // Members that the lost branch had removed are back, and only the gateway may be able to read a late one.
                 self.doubt_revoked();
             }
         }

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     client::{Client, lock},
     error::Error,
-    groups::common::{self, Draft, DueLeaf, draft::Built, work::Work},
+    groups::common::{self, Draft, DueLeaf, draft::Built},
     intents::{Goal, Log, RevokedMembers},
     limits::{GONE_WAIT, LISTED_LOST_ADDITIONS, NEW_DEVICES_PAUSE},
     model::{CallError, MemberId},
@@ -89,7 +89,7 @@ impl GroupDriver<'_> {
     }
 
     /// The step that asks for revoked members and new devices, and builds the commit that removes and adds
-    /// them. When there are none, it repeats the additions of lost branches.
+    /// them.
     pub(super) async fn remove_revoked(&self, run: &mut Run) -> Result<Flow, Error> {
         let state = self.state();
         let before = *lock(&state.revoked);
@@ -100,10 +100,7 @@ impl GroupDriver<'_> {
             }
         };
         run.revocation_requests += 1;
-        let lost = self.lost_invitees(run)?;
-        let Some(Listed { revoked, new_devices, repeatable }) =
-            self.list_revoked(run, &lost, GONE_WAIT).await?
-        else {
+        let Some(Listed { revoked, new_devices, .. }) = self.list_revoked(run, &[], GONE_WAIT).await? else {
             // The request is repeated when the quorum is back.
             run.is_revocation_unanswered = true;
             if before.members == RevokedMembers::Unknown {
@@ -113,7 +110,7 @@ impl GroupDriver<'_> {
         };
         let has_commit = !revoked.is_empty() || !new_devices.is_empty();
         learn(if has_commit { RevokedMembers::Present } else { RevokedMembers::Absent });
-        if !has_commit && lost.is_empty() {
+        if !has_commit {
             return Ok(Flow::Next);
         }
         if run.log != Log::Fresh {
@@ -121,7 +118,7 @@ impl GroupDriver<'_> {
             run.log = Log::Stale;
             return Ok(Flow::Next);
         }
-        let devices = self.claim_new_devices(new_devices, GONE_WAIT).await?;
+        let devices = self.claim_new_devices(new_devices, GONE_WAIT).await?.unwrap_or_default();
         let built = self.with(|work| {
             if work.record.pending.is_some() {
                 return Ok(None);
@@ -130,18 +127,10 @@ impl GroupDriver<'_> {
             if due.contains(&own) {
                 return Err(Error::NotMember("this device is about to be removed from the group".into()));
             }
-            let draft = work.look(|mls| {
-                let repeated = common::due_leaves(mls, revoked.iter().filter(|leaf| leaf.was_removed));
-                self.with_devices(mls, Draft { due, repeated, ..Draft::default() }, devices)
-            })?;
-            let built =
-                if has_commit { work.commit_draft(&draft, &self.committer(run))? } else { Built::Settled };
-            if let (Built::Settled, Work::Branching(work)) = (built, work)
-                && !lost.is_empty()
-            {
-                work.repeat_additions(&lost, &repeatable)?;
-            }
-            Ok(Some(built))
+            let repeated =
+                work.look(|mls| common::due_leaves(mls, revoked.iter().filter(|leaf| leaf.was_removed)))?;
+            let draft = self.with_devices(work, Draft { due, repeated, ..Draft::default() }, devices)?;
+            work.commit_draft(&draft, &self.committer(run)).map(Some)
         })?;
         if built == Some(Built::Settled) {
             learn(RevokedMembers::Absent);
@@ -183,7 +172,7 @@ impl GroupDriver<'_> {
             }
             // The service does not support revocations, or refuses this client. The next call reports such a
             // refusal.
-            Err(_) => return Ok(Some(Listed::default())),
+            Err(_) => return Ok(Some(Listed { repeatable: lost.to_vec(), ..Listed::default() })),
         };
         let revoked = if listed.due_leaves.is_empty() {
             let others = listed.client_ids.into_iter().filter(|id| id != self.client_id().as_bytes());
@@ -212,7 +201,7 @@ impl GroupDriver<'_> {
 pub(super) struct Listed {
     pub(super) revoked: Vec<DueLeaf>,
     pub(super) new_devices: Vec<MemberId>,
-    /// The lost additions of the request that can be repeated.
+    /// The devices of the request that should get a leaf.
     pub(super) repeatable: Vec<MemberId>,
 }
 

@@ -71,7 +71,7 @@ impl GroupDriver<'_> {
                 .record
                 .fork
                 .as_ref()
-                .is_some_and(|fork| !fork.owed.is_empty() || !fork.late_removals.is_empty());
+                .is_some_and(|fork| !fork.owed.is_empty() || !fork.repairs.remove.is_empty());
             Ok(removes || is_owed || work.intents.open().any(StoredIntent::holds_messages))
         };
         if self.with(has_removals)? {

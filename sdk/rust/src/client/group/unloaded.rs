@@ -34,7 +34,9 @@ impl GroupDriver<'_> {
         let record = self.record()?;
         let is_settled = record.active_state().is_some()
             && !(record.pending.is_some() || record.leaving || record.proposals_pending)
-            && record.fork.is_none_or(|fork| fork.owed.is_empty() && fork.lost_additions.is_empty());
+            && record.fork.is_none_or(|fork| {
+                fork.owed.is_empty() && fork.repairs.is_empty() && fork.inherited_additions.is_empty()
+            });
         self.with_store(|store| {
             let db = store.db();
             Ok(is_settled

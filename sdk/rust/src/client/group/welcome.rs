@@ -180,6 +180,15 @@ impl GroupDriver<'_> {
             is_past &= !read.as_ref().is_err_and(Error::is_out_of_place);
             if !self.needs_welcome(read)? {
                 let leaves = match welcome.seq {
+                    0 if self
+                        .record()?
+                        .only_way_in()
+                        .zip(welcome.fork_point.as_ref())
+                        .is_some_and(|(old, new)| old.fork_seq < new.seq) =>
+                    {
+                        // Its first branch may have lost, and a member has added it again during the next partition.
+                        !self.with_branches(|work| Ok(work.stands_after(&position(welcome)?.state)))?
+                    }
                     0 => self.is_added_again(welcome).await?,
                     _ => !is_past && !was_used && self.record()?.only_way_in().is_some(),
                 };

@@ -36,7 +36,7 @@ pub(crate) struct Committer<'a> {
 }
 
 fn draft_of<'a>(rows: impl IntoIterator<Item = &'a StoredIntent>) -> Draft {
-    let mut draft = Draft::default();
+    let mut draft = Draft { is_decision: true, ..Draft::default() };
     for row in rows {
         let intent = &mut draft.intent;
         intent.proposals |= row.is_by_user();
@@ -111,6 +111,9 @@ impl Work<'_> {
             // The own leaf has to list the extension before a commit can require it.
             return self.commit_draft(&Draft::of_proposals(true), by);
         }
+        // The roster may lack a change that the tree has.
+        let changes = changes
+            || matches!(self, Work::Branching(work) if work.decisions(&draft, by.me.client_id()).is_ok_and(|acts| !acts.is_empty()));
         if changes && let Some(state) = self.build_for(&draft, by)? {
             self.intents.set_state(keys, State::InCommit(state.0));
             return Ok(Built::Commit { is_again: rows.iter().any(|row| row.attempts > 0 && !row.is_repeat) });

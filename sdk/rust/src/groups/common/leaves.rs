@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use group_log::{ClientId, merge::Device};
 use openmls::{
     prelude::{LeafNodeIndex, MlsGroup, Proposal, QueuedProposal, RatchetTreeIn, Sender},
     treesync::LeafNodeSource,
@@ -13,6 +14,18 @@ use crate::limits::LARGE_GROUP_MEMBERS;
 /// Leaf and client id of every member.
 pub(crate) fn members(mls: &MlsGroup) -> Vec<(LeafNodeIndex, Vec<u8>)> {
     mls.members().map(|m| (m.index, client_id_of(&m.credential).to_vec())).collect()
+}
+
+pub(crate) fn device_of(client: &[u8], signature_key: &[u8]) -> Option<Device> {
+    Some(Device::with_key(ClientId::new(client.to_vec()).ok()?, signature_key))
+}
+
+/// The leaves that name a client, from left to right.
+pub(crate) fn devices(mls: &MlsGroup) -> impl Iterator<Item = (LeafNodeIndex, Device)> {
+    let leaves = mls.treesync().full_leaves();
+    leaves.filter_map(|(index, leaf)| {
+        Some((index, device_of(client_id_of(leaf.credential()), leaf.signature_key().as_slice())?))
+    })
 }
 
 pub(crate) fn is_large(mls: &MlsGroup) -> bool {
@@ -87,7 +100,7 @@ pub(crate) fn due_leaves<'a>(
 }
 
 /// The leaves that a waiting proposal of a member removes.
-pub(super) fn proposed_for_removal(mls: &MlsGroup) -> BTreeSet<LeafNodeIndex> {
+pub(crate) fn proposed_for_removal(mls: &MlsGroup) -> BTreeSet<LeafNodeIndex> {
     let mut all = leaving(mls);
     all.extend(mls.pending_proposals().filter_map(|queued| match (queued.sender(), queued.proposal()) {
         (Sender::Member(_), Proposal::Remove(remove)) => Some(remove.removed()),

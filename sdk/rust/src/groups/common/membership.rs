@@ -1,6 +1,9 @@
 //! OpenMLS' commits in the terms of [`group_log::membership`], whose one function plans this client's commits and audits those of others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use group_log::{
@@ -9,6 +12,7 @@ use group_log::{
         self, Act, Decision, Denial, Effect, Event, Evidence, Handshake, Leaf, NewLeaf, NoAccounts, Origin,
         Proposer, Route, State,
     },
+    merge::Replica,
     roles::{Denied, Roles},
     roster,
 };
@@ -19,6 +23,7 @@ use openmls::prelude::{
 
 use super::{
     identity::{ROLES, client_id_of},
+    leaves::devices,
     roles::{of, roles_in},
 };
 use crate::store::OwedRemoval;
@@ -31,17 +36,14 @@ fn new_leaf(leaf: &LeafNode) -> NewLeaf {
     NewLeaf::new(client_of(leaf), Bytes::copy_from_slice(leaf.signature_key().as_slice()))
 }
 
-/// The leaves and roles of a state.
-pub(crate) fn membership_state(mls: &MlsGroup) -> State {
-    State::with_leaves(mls.epoch().as_u64(), Commit::by(mls, mls.own_leaf_index(), &[]).leaves, of(mls))
-}
-
 /// A commit in the state that it is made in.
 #[derive(Clone)]
 pub(super) struct Commit<'a> {
     mls: &'a MlsGroup,
     leaves: BTreeMap<u32, Leaf>,
     effect: Effect,
+    /// The roster that the commit may repair towards.
+    roster: Option<Arc<Replica>>,
 }
 
 impl<'a> Commit<'a> {
@@ -59,6 +61,7 @@ impl<'a> Commit<'a> {
         Commit {
             mls,
             leaves,
+            roster: None,
             effect: Effect { origin: Origin::Leaf(committer.u32()), proposals: Vec::new() },
         }
     }
@@ -111,6 +114,17 @@ impl<'a> Commit<'a> {
         for index in due {
             self.leaves.get_mut(&index.u32()).into_iter().for_each(|leaf| leaf.is_listed_as_due = true);
         }
+    }
+
+    /// Any member may move the tree towards this roster.
+    pub(super) fn repair_towards(&mut self, roster: Arc<Replica>) {
+        self.mark_due(devices(self.mls).filter(|(_, device)| roster.excludes(device)).map(|(leaf, _)| leaf));
+        self.roster = Some(roster);
+    }
+
+    /// The roles that the roster gives the clients after it.
+    pub(super) fn repaired_roles(&self) -> Option<Roles> {
+        self.roster.as_ref()?.roles_for(of(self.mls).as_ref(), &self.members_after())
     }
 
     pub(super) fn push(&mut self, queued: &QueuedProposal) {
@@ -215,7 +229,8 @@ impl<'a> Commit<'a> {
         let author = self.author().cloned().ok_or(Denial::NotOwn)?;
         let is_member = matches!(self.effect.origin, Origin::Leaf(_));
         let sender = if is_member { roster::Sender::Member } else { roster::Sender::NewMemberCommit };
-        let state = State::with_leaves(self.mls.epoch().as_u64(), self.leaves, of(self.mls));
+        let mut state = State::with_leaves(self.mls.epoch().as_u64(), self.leaves, of(self.mls));
+        state.merged = self.roster;
         let handshake = Handshake::new(author, Route::Audited, true, sender, Evidence::Verified(self.effect));
         match membership::decide(&state, &NoAccounts, &Event::Handshake(handshake)) {
             Decision::Allow(_) => Ok(()),

@@ -28,10 +28,9 @@ pub(crate) use self::{
     join::{External, Invitation, Published},
     key_package::{Requirements, check_addable, read_key_package},
     leaves::{
-        DueLeaf, Seat, due_leaves, identities, is_deserted, is_large, keeps_a_leaf, leaver, leaving_clients,
-        members, seats,
+        DueLeaf, Seat, device_of, devices, due_leaves, identities, is_deserted, is_large, keeps_a_leaf,
+        leaver, leaving_clients, members, proposed_for_removal, seats,
     },
-    membership::membership_state,
     plan::{Draft, Plan, Refs, Waiting, is_removal, is_taken},
     setup::{encode, first_record, join_config, sender_ratchets, wire_format},
 };

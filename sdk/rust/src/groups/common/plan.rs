@@ -1,11 +1,14 @@
 //! What a commit will do in the state that it is made in, whatever kind of group it is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use demls::public_keys::has_valid_keys;
 use group_log::{
     flags::Flags,
-    person::person_of,
+    merge::{Device, Replica},
     roles::{Role, Roles},
 };
 use openmls::prelude::{
@@ -17,7 +20,7 @@ use openmls_traits::crypto::OpenMlsCrypto;
 use super::{
     identity::{FETCHES_TREES, Identity, ROLES, capabilities, client_id_of},
     key_package::Requirements,
-    leaves::{former_leaves, identities, members, proposed_for_removal},
+    leaves::{device_of, former_leaves, identities, members, proposed_for_removal},
     membership::Commit,
     roles,
 };
@@ -40,6 +43,10 @@ pub(crate) struct Draft {
     pub(crate) removes_former_leaves: bool,
     /// The Adds that other members have proposed are left out.
     pub(crate) skips_proposed_adds: bool,
+    /// It carries out intents. In a DeMLS group, the commit states them.
+    pub(crate) is_decision: bool,
+    /// The roster that it moves the tree towards. With `intent.update`, the commit also sets its roles.
+    pub(crate) repairs: Option<Arc<Replica>>,
 }
 
 impl Draft {
@@ -65,6 +72,7 @@ pub(crate) struct Plan {
     wanted: Option<Roles>,
     due: BTreeSet<LeafNodeIndex>,
     owed: Vec<OwedRemoval>,
+    repairs: Option<Arc<Replica>>,
     /// For a leaf that does not say yet that this client knows roles.
     leaf: Option<LeafNodeParameters>,
 }
@@ -128,6 +136,7 @@ impl Plan {
             wanted,
             due: due.clone(),
             owed: roles::owed(record).to_vec(),
+            repairs: draft.repairs.clone(),
             leaf,
         }))
     }
@@ -138,7 +147,11 @@ impl Plan {
         mls: &MlsGroup,
         left_out: &Refs,
     ) -> Result<Option<Extensions<GroupContext>>, Error> {
-        if self.wanted.is_none() && roles::of(mls).is_none() && mls.pending_proposals().all(is_removal) {
+        if self.wanted.is_none()
+            && self.repairs.is_none()
+            && roles::of(mls).is_none()
+            && mls.pending_proposals().all(is_removal)
+        {
             return Ok(None);
         }
         let mut commit = Commit::by(mls, mls.own_leaf_index(), &self.owed);
@@ -147,7 +160,9 @@ impl Plan {
             .filter(|queued| is_taken(queued, left_out))
             .for_each(|queued| commit.push(queued));
         commit.propose(self.removed.keys().copied(), self.rest.add.iter().map(|add| &add.client_id.0[..]));
-        let next = commit.finish(self.wanted.as_ref()).map_err(roles::refusal)?;
+        self.repairs.iter().for_each(|roster| commit.repair_towards(Arc::clone(roster)));
+        let repaired = self.rest.update.then(|| commit.repaired_roles()).flatten();
+        let next = commit.finish(self.wanted.as_ref().or(repaired.as_ref())).map_err(roles::refusal)?;
         next.map(|next| roles::extensions_with(mls, &next)).transpose()
     }
 
@@ -166,14 +181,9 @@ impl Plan {
         self.owed.iter().any(|owed| owed.leaf == leaf.u32())
     }
 
-    /// The other leaves of such a client count too, and so do the due leaves of its person.
-    pub(crate) fn removes_only_owed(&self) -> bool {
-        let clients: BTreeSet<_> = self.owed.iter().map(|owed| &owed.member.0).collect();
-        let people: BTreeSet<_> = clients.iter().map(|id| person_of(id)).collect();
-        !self.removed.is_empty()
-            && self.removed.iter().all(|(leaf, id)| {
-                clients.contains(id) || (self.due.contains(leaf) && people.contains(person_of(id)))
-            })
+    pub(crate) fn added_devices(&self) -> impl Iterator<Item = Device> {
+        let leaves = self.added.iter().map(KeyPackage::leaf_node);
+        leaves.filter_map(|leaf| device_of(client_id_of(leaf.credential()), leaf.signature_key().as_slice()))
     }
 
     /// Puts the own proposals into a commit.

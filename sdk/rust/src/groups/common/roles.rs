@@ -1,10 +1,13 @@
 //! A group's roles as a member sees them: what its own commits may do and have to do, and whether those of others keep the rules. The
 //! rules are in `group_log::membership`.
 
+use std::sync::Arc;
+
 use concordat_proto::log::v1::Reason;
 use group_log::{
     flags::Flags,
     membership::Denial,
+    merge::Replica,
     roles::{Denied, EXTENSION, MAX_ASSIGNED, Right, Rights, Role, Roles, check_state},
 };
 use openmls::prelude::{
@@ -55,7 +58,11 @@ pub(crate) fn changed(roles: Option<Roles>, changes: &[RoleChange], me: &[u8]) -
 
 /// The refusal that a gateway would give.
 pub(crate) fn refusal(denial: impl Into<Denial>) -> Error {
-    CallError::refused(Code::PermissionDenied, Reason::PermissionDenied, denial.into().to_string()).into()
+    refused(denial.into())
+}
+
+pub(crate) fn refused(why: impl std::fmt::Display) -> Error {
+    CallError::refused(Code::PermissionDenied, Reason::PermissionDenied, why.to_string()).into()
 }
 
 /// The extensions of a state with other roles.
@@ -134,6 +141,7 @@ pub(crate) fn notices(
     staged: &StagedCommit,
     message: &[u8],
     owed: &[OwedRemoval],
+    roster: impl FnOnce() -> Option<Arc<Replica>>,
 ) -> Vec<Notice> {
     let (before, after) = (of(mls), roles_in(staged.group_context().extensions()));
     if (before.is_none() && after.is_none()) || staged.queued_proposals().next().is_none() {
@@ -142,7 +150,12 @@ pub(crate) fn notices(
     let Some(mut commit) = Commit::staged(mls, sender, staged, owed) else { return Vec::new() };
     let by = commit.author().map(|by| by.as_bytes().to_vec()).unwrap_or_default();
     let mut notices = Vec::new();
-    if let Some(denial) = commit.clone().audit() {
+    let mut denial = commit.clone().audit();
+    if let Some(roster) = denial.as_ref().and_then(|_| roster()) {
+        commit.repair_towards(roster);
+        denial = commit.clone().audit();
+    }
+    if let Some(denial) = denial {
         let removals = commit.removals_of_others();
         commit.mark_due(removals.iter().map(|(leaf, _)| *leaf));
         // Only the service knows which leaves are due.
@@ -216,7 +229,7 @@ mod tests {
         let ProcessedMessageContent::StagedCommitMessage(staged) = processed.content() else {
             unreachable!()
         };
-        notices(&anns, processed.sender(), staged, &commit, &[])
+        notices(&anns, processed.sender(), staged, &commit, &[], || None)
     }
 
     #[test]

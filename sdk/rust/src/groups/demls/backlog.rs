@@ -3,11 +3,11 @@
 //! Invariant: such a message counts only if the log had its id while its sender was a member, and nobody has removed or banned that sender
 //! since without having read it. A member whom a lost branch has removed and added again counts there like any that it has added.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use group_log::{
     ClientId, Content, EntryId, StateId,
-    fork::{BranchEntry, LogEntry},
+    fork::BranchEntry,
     person::person_of,
     roles::{Role, Roles},
 };
@@ -17,8 +17,8 @@ use super::{process::Made, work::BranchWork};
 use crate::{
     error::Error,
     groups::common::{Plan, leaving_clients, roles, seats},
-    model::{Roster, backlog::Backlogs, timeline::direct},
-    store::{Removal, backlogs, branch_entries},
+    model::{Intent, MemberId, Roster, backlog::Backlogs, timeline::direct},
+    store::{Removal, backlogs},
 };
 
 pub(super) struct LostCommit {
@@ -26,6 +26,26 @@ pub(super) struct LostCommit {
     parent: StateId,
     author: ClientId,
     lists: Backlogs,
+    /// The members whose removal by this commit the roster has accepted.
+    excluded: BTreeSet<MemberId>,
+}
+
+impl LostCommit {
+    /// Must be called right after the roster has folded the entry.
+    pub(super) fn of(work: &BranchWork<'_>, id: EntryId, body: &BranchEntry) -> Option<Self> {
+        let Content::Commit(commit) = &body.content else { return None };
+        let removed: BTreeSet<_> = work.removals_in(id).map(|removal| &removal.member.0[..]).collect();
+        let log = work.decided_roster().filter(|_| !removed.is_empty());
+        let excluded = log.iter().flat_map(|log| {
+            log.tree()
+                .devices
+                .iter()
+                .filter(|of| removed.contains(of.client().as_bytes()) && log.excludes(of))
+        });
+        let (excluded, lists) =
+            (excluded.map(|device| device.client().into()).collect(), Backlogs::of(&commit.message));
+        Some(LostCommit { id, parent: body.parent, author: body.author.clone(), lists, excluded })
+    }
 }
 
 impl BranchWork<'_> {
@@ -73,6 +93,7 @@ impl BranchWork<'_> {
         if let Some(author) = made.author.filter(|_| lists.iter().next().is_some())
             && let Some(leaving) = self.look_if_held(&made.parent, leaving_clients)?
             && leaving.iter().any(|leaver| leaver == author.as_bytes())
+            && !self.follows_lost_removal(author, made)?
         {
             self.keep_lists(&lists, &made.parent, seq, |sender| self.may_list(author, sender))?;
         }
@@ -81,7 +102,7 @@ impl BranchWork<'_> {
 
     /// The commit at entry `seq` leads to `state`. Must be called before the head moves there.
     pub(super) fn note_backlog_of_commit(
-        &mut self,
+        &self,
         state: StateId,
         message: &[u8],
         seq: u64,
@@ -99,10 +120,6 @@ impl BranchWork<'_> {
         self.replace_lists(&new, &Backlogs::of(message), &head, seq)?;
         for removal in repeated {
             backlogs::note_repeated(self.db, &self.group, &removal.member.0)?;
-        }
-        // The gateway no longer calls a removal owed if this client reads the mark after the repetition.
-        for removal in self.fork.removals.iter_mut().filter(|removal| removal.commit == state.0) {
-            removal.was_owed |= listed.get(&removal.member.0) == Some(&true);
         }
         self.end_lists_of_banned(&head, &state)
     }
@@ -128,32 +145,17 @@ impl BranchWork<'_> {
         Ok(self.look_if_held(state, roles::of)?.flatten())
     }
 
-    /// The commits of a `Side` mark, in its order. Must be called before their bodies are deleted.
-    pub(super) fn commits_on_side(&self, mark: &LogEntry, ids: &[EntryId]) -> Result<Vec<LostCommit>, Error> {
-        let mut kept = Vec::new();
-        for id in ids.iter().filter(|id| self.nodes.contains_key(&id.as_state())) {
-            kept.extend(
-                branch_entries::body(self.db, &self.group, id)?.map(BranchEntry::try_from).transpose()?,
-            );
-        }
-        let read = |body: &BranchEntry| {
-            let Content::Commit(commit) = &body.content else { return None };
-            let (id, lists) = (body.id(), Backlogs::of(&commit.message));
-            Some((id, LostCommit { id, parent: body.parent, author: body.author.clone(), lists }))
-        };
-        let mut commits: BTreeMap<_, _> = mark.bodies.iter().chain(&kept).filter_map(read).collect();
-        Ok(ids.iter().filter_map(|id| commits.remove(id)).collect())
-    }
-
-    /// A lost commit decides about the lists only if its removal is owed, or its ban permitted. Any other is overruled, or its author repeats it
-    /// with a new list.
-    pub(super) fn note_backlog_of_lost(&self, commit: &LostCommit, seq: u64) -> Result<(), Error> {
+    /// A lost commit decides about the lists only if the roster has accepted its removal or its ban, or the cluster enforces the removal.
+    pub(super) fn note_backlog_of_lost(
+        &self,
+        commit: &LostCommit,
+        seq: u64,
+        is_late: bool,
+    ) -> Result<(), Error> {
         let head = self.record.state_id();
-        if self.record.has_unverified_leaves()
-            || self.was_removed_since(commit.author.as_bytes(), &commit.parent)?
-        {
-            return Ok(());
-        }
+        let is_enforced = !is_late
+            && !self.record.has_unverified_leaves()
+            && !self.was_removed_since(commit.author.as_bytes(), &commit.parent)?;
         // A gateway names only the removals that are still owed when this client reads the mark, and all members must decide alike.
         let (mut owed, mut again) = (Vec::new(), Vec::new());
         for removal in self.removals_in(commit.id) {
@@ -163,7 +165,8 @@ impl BranchWork<'_> {
                 }
                 false => self.is_due(head, &removal.by, &removal.member),
             };
-            if self.look_if_held(&head, stands)? == Some(true)
+            if (commit.excluded.contains(&removal.member)
+                || (is_enforced && self.look_if_held(&head, stands)? == Some(true)))
                 && !self.was_removed_since(&removal.member.0, &commit.parent)?
             {
                 let first = backlogs::lost_commit(self.db, &self.group, &removal.member.0)?;
@@ -184,14 +187,25 @@ impl BranchWork<'_> {
         for removal in owed.into_iter().chain(again) {
             backlogs::note_owed(self.db, &self.group, seq, &removal.member.0, &commit.id)?;
         }
-        // Its author may repeat the ban only after the backlog has arrived.
-        if has_role(self.roles_in(&head)?.as_ref(), commit.author.as_bytes(), Role::Admin) {
+        // The backlog may arrive before the repair that makes the ban.
+        if has_role(
+            self.decided_roster().and_then(|log| log.roster().roles()),
+            commit.author.as_bytes(),
+            Role::Admin,
+        ) {
             self.end_lists_of_banned(&commit.parent, &commit.id.as_state())?;
         }
         Ok(())
     }
 
-    fn removals_in(&self, commit: EntryId) -> impl Iterator<Item = &Removal> {
+    /// The cluster enforces a lost removal while its author is a member and could make it.
+    fn is_due(&self, state: &MlsGroup, by: &MemberId, member: &MemberId) -> bool {
+        let intent = Intent { remove: vec![member.clone()], ..Intent::default() };
+        [by, member].iter().all(|id| !seats(state, &id.0).is_empty())
+            && roles::check(state, &self.record, &intent, &by.0).is_ok()
+    }
+
+    pub(super) fn removals_in(&self, commit: EntryId) -> impl Iterator<Item = &Removal> {
         self.fork.removals.iter().filter(move |removal| removal.commit == commit.0)
     }
 

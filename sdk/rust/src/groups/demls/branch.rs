@@ -42,6 +42,7 @@ pub(crate) fn learn(
     if !matches!(work.record.status, Status::Active | Status::Waiting) {
         return Ok(Learned::NotEntitled);
     }
+    work.start_roster()?;
     let id = entry.id();
     let known = work.node(&id)?;
     // An own commit that is pending is known, and its acceptance is new.
@@ -50,6 +51,7 @@ pub(crate) fn learn(
             // Known from a Welcome, which does not say where its state comes from.
             work.put_node(KnownEntry { parent: entry.parent, ..node.clone() })?;
             work.keep_body(&id, encoded)?;
+            work.note_accepted_commit(id, entry)?;
         }
         return Ok(Learned::Known);
     }
@@ -85,6 +87,7 @@ pub(crate) fn learn(
         }
         _ => return Ok(Learned::NotEntitled),
     };
+    work.note_accepted_commit(id, entry)?;
     let new = made.node(me);
     // An entry that arrived before its parent has too low an epoch.
     let known = known.map(|known| KnownEntry { epoch: known.epoch.max(new.epoch), ..known }).unwrap_or(new);
@@ -94,7 +97,10 @@ pub(crate) fn learn(
     }
     work.put_node(KnownEntry { processed: true, ..known })?;
     match verdict {
-        Some(_) => conclude(work, &made, Recorded::default(), true, name, me)?,
+        Some(_) => {
+            work.take_handshake(&id);
+            conclude(work, &made, Recorded::default(), true, name, me)?
+        }
         None => work.keep_body(&id, encoded)?,
     }
     if matches!(entry.content, Content::Commit(_)) {

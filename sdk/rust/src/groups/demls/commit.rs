@@ -3,7 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use group_log::{ClientId, EntryId, StateId, flags::Flags, hash};
+use group_log::{
+    ClientId, EntryId, StateId,
+    flags::Flags,
+    fork::{BranchEntry, CommitFacts},
+    hash,
+};
 use openmls::prelude::QueuedProposal;
 
 use super::{
@@ -31,22 +36,21 @@ pub(crate) fn build_commit(
     draft: &Draft,
     me: &Identity,
 ) -> Result<Option<StateId>, Error> {
+    let acts = work.decisions(draft, me.client_id())?;
     let mut opened = work.open(&current)?;
-    let Some(plan) = Plan::make(work.crypto, opened.mls(), &work.record, draft, me)? else {
-        return Ok(None);
-    };
+    let mut plan = Plan::make(work.crypto, opened.mls(), &work.record, draft, me)?;
+    if plan.as_ref().is_none_or(|plan| !plan.stands_alone()) && !acts.is_empty() {
+        // The commit only carries the decision.
+        let mut draft = draft.clone();
+        draft.intent.update = true;
+        plan = Plan::make(work.crypto, opened.mls(), &work.record, &draft, me)?;
+    }
+    let Some(plan) = plan else { return Ok(None) };
     let epoch = opened.mls().epoch().as_u64();
-    let is_at_head = current == work.record.state_id();
-    // Further along a branch, the same leaf may belong to a new membership. Only the gateway can tell.
-    let repeats = (plan.removes_only_owed() && is_at_head)
-        || (!plan.removed.is_empty() && plan.removed.keys().all(|leaf| draft.repeated.contains(leaf)));
+    let repeats = !plan.removed.is_empty() && plan.removed.keys().all(|leaf| draft.repeated.contains(leaf));
     let flags =
         plan.flags(opened.mls()).with(if repeats { Flags::REPEATS_REMOVALS } else { Flags::default() });
-    let data = match flags.encode() {
-        // Older clients would not find the flags beside a list.
-        flags if !flags.is_empty() => flags,
-        _ => work.backlog_to_remove(&plan)?.authenticated_data(),
-    };
+    let data = work.authenticated_data((current, opened.mls()), (draft, &plan, flags), acts, me)?;
     let make = |group: &mut DemlsGroup, left_out: &Refs| {
         let takes = |queued: &QueuedProposal| is_taken(queued, left_out);
         let extensions = plan.judge(group.mls(), left_out)?;
@@ -80,16 +84,14 @@ pub(crate) fn build_commit(
     for member in leavers.into_iter().filter_map(|leaf| opened.mls().member_at(leaf)) {
         let member = client_id_of(&member.credential);
         if !keeps_a_leaf(opened.mls(), member, &leaves) {
-            work.fork.note_leave(state.into(), me.client_id().as_bytes(), member.into());
+            work.fork.note_removal(state.into(), me.client_id().as_bytes(), member.into(), true);
         }
     }
     for member in plan.removed.into_values().filter(|member| !keeps_a_leaf(opened.mls(), member, &leaves)) {
-        let is_undone = pending.recipients.iter().any(|to| to.client_id == member);
-        work.fork.note_removal(state.into(), me.client_id().as_bytes(), member, is_undone);
+        work.fork.note_removal(state.into(), me.client_id().as_bytes(), member, false);
     }
     if removes {
-        work.note_repetitions(state.into(), &current, flags);
-        work.cancel_adds(&Roster::of(opened.mls()), own.next.mls(), flags, is_at_head)?;
+        work.cancel_invitations(&Roster::of(opened.mls()), own.next.mls(), &own.message);
     }
     if let Some(by) = opened.mls().own_leaf_node().filter(|_| !pending.recipients.is_empty()) {
         work.note_additions(state, &MemberKey::of(by), &Roster::of(opened.mls()), own.next.mls());
@@ -141,8 +143,11 @@ pub(crate) fn answered_provisionally(
         work.store(StateChange::new().put(parent, None, &before).put(state, None, &next))?;
     }
     if node.verdict.is_none() {
-        let encoded = on_branch(parent, content, me);
-        work.keep_body(&id, &encoded)?;
+        work.keep_body(&id, &on_branch(parent, content.clone(), me))?;
+        work.note_accepted_commit(
+            id,
+            &BranchEntry { parent, author: me.clone(), content, facts: CommitFacts::default() },
+        )?;
     }
     work.put_node(KnownEntry { processed: true, ..node })?;
     work.resolve(Resolution::Provisional { epoch });

@@ -6,12 +6,17 @@
 use std::collections::BTreeSet;
 
 use concordat_proto::{convert::CUT_OFF, log::v1::Reason};
-use group_log::{ClientId, EntryId, StateId, roles::Role};
+use group_log::{
+    ClientId, EntryId, StateId,
+    merge::{Device, Purpose},
+    roles::Role,
+};
 use openmls::prelude::MlsGroup;
 use tonic::Code;
 
 use super::{
     readers::{Knowledge, Obstacle},
+    roster::tree_of,
     work::BranchWork,
 };
 use crate::{
@@ -19,10 +24,7 @@ use crate::{
     groups::common::{Draft, leaving_clients, members, roles},
     limits::GATEWAY_BEHIND_PAUSE,
     model::{CallError, MemberId, Roster},
-    store::{
-        Removal,
-        branch_entries::{self, KnownEntry},
-    },
+    store::branch_entries::{self, KnownEntry},
     text,
 };
 
@@ -111,45 +113,32 @@ impl BranchWork<'_> {
         })?
     }
 
-    /// The removals of undecided commits that this client has read, and that do not precede `state`. They lapse with their states when their
-    /// gateway is evicted, because it may never report them.
-    fn undecided_removals(&self, state: &StateId) -> impl Iterator<Item = &Removal> {
-        let line: BTreeSet<_> = self.line(state).collect();
-        self.fork.removals.iter().filter(move |removal| {
-            let commit = StateId(removal.commit);
-            !(removal.is_undone || line.contains(&commit))
-                && self.nodes.get(&commit).is_some_and(|node| node.processed && node.verdict.is_none())
-                && self.states.contains(&commit)
-                && self.additions_after(removal).next().is_none()
-        })
+    /// The devices that another branch has removed to carry out a decision which this client may not have read.
+    fn removed_by_unread_decisions(&self) -> BTreeSet<&[u8]> {
+        let is_unread = |position: u64| position == 0 || position > self.record.seq;
+        let repairs = self.undecided_handshakes().filter(
+            |handshake| matches!(handshake.purpose, Purpose::Repair { position } if is_unread(position)),
+        );
+        let removed = repairs.flat_map(|repair| self.removals_in(repair.entry));
+        removed.map(|removal| &removal.member.0[..]).collect()
     }
 
-    /// The removals on the branch of this client's last message that its own state lacks.
-    pub(crate) fn removals_behind_last_message(&self) -> Result<Vec<Removal>, Error> {
-        let (Some(last), Some(current)) = (self.fork.last_sent(), self.fork.current()) else {
-            return Ok(Vec::new());
+    /// The devices in `fallback` that have to go, although no commit of the log has removed them yet.
+    fn unrepaired_in(&self, fallback: &StateId, current: &StateId) -> Result<BTreeSet<Vec<u8>>, Error> {
+        let Some((outlook, log)) = self.outlook()?.zip(self.decided_roster()) else {
+            return Ok(BTreeSet::new());
         };
-        let (sent_in, mut removals) = (StateId(last.state), Vec::new());
-        // The branches of a state in the log may only compete with the client's own.
-        let has_left = sent_in != current && (self.is_in_log(&current) || !self.is_in_log(&sent_in));
-        for removal in self.undecided_removals(&current).filter(|_| has_left) {
-            let commit = StateId(removal.commit);
-            if (self.descends(&sent_in, &commit) || self.descends(&commit, &sent_in))
-                && !self.descends(&commit, &current)
-                && !self.was_removed_since(&removal.member.0, &commit)?
-            {
-                removals.push(removal.clone());
+        let own = self.look_at(current, staying)?;
+        let (own, unread) = (own.ids(), self.removed_by_unread_decisions());
+        let is_unrepaired = |device: &Device| {
+            let id = device.client().as_bytes();
+            match outlook.excludes(device) {
+                true => own.contains(id) || !log.excludes(device),
+                false => own.contains(id) && unread.contains(id) && !outlook.awaited().contains(device),
             }
-        }
-        Ok(removals)
-    }
-
-    /// Whether one of those holds back messages in this client's own state. It does not repeat them, because that would withdraw an
-    /// invitation that may have followed on their branch.
-    pub(super) fn awaits_removal(&self) -> Result<bool, Error> {
-        let removals = self.removals_behind_last_message()?;
-        Ok(!removals.is_empty()
-            && self.look(|mls| removals.iter().any(|of| self.is_due(mls, &of.by, &of.member)))?)
+        };
+        let unrepaired = self.look_at(fallback, tree_of)?.devices.into_iter().filter(is_unrepaired);
+        Ok(unrepaired.map(|device| device.client().as_bytes().to_vec()).collect())
     }
 
     fn knowledge(&self, fallback: &StateId) -> Result<Knowledge, Error> {
@@ -164,10 +153,7 @@ impl BranchWork<'_> {
         let removed: BTreeSet<_> = removals.map(|removal| removal.member.0.clone()).collect();
         let older: BTreeSet<_> = self.line(fallback).take_while(|state| !own.contains(state)).collect();
         let additions = self.fork.additions.iter().filter(|added| older.contains(&StateId(added.commit)));
-        // Another member's repetition may be all that this client knows of a removal in the log.
-        let is_news = |removal: &&Removal| !(removal.was_owed && removed.contains(&removal.member.0));
-        let undecided = self.undecided_removals(fallback).filter(is_news).chain(&self.fork.late_removals);
-        let undecided = undecided.map(|removal| removal.member.0.clone()).collect();
+        let undecided = self.unrepaired_in(fallback, &current)?;
         let (members, banned) = self.look_at(&current, |mls| (staying(mls), banned(mls)))?;
         Ok(Knowledge {
             members,

@@ -9,9 +9,11 @@ use group_log::{
     flags::Flags,
     fork::{BranchEntry, Item, LogEntry, Mark},
     hash::entry_id,
+    merge::{AuthorDevice, Person},
 };
 
 use super::{
+    backlog::LostCommit,
     history::Recorded,
     process::{Made, Taken},
     work::BranchWork,
@@ -35,6 +37,8 @@ pub(crate) struct Followed {
     pub(crate) entry: LogEntry,
     /// After a Side mark: leaves at the head that are owed a removal.
     pub(crate) owed_leaves: Vec<u32>,
+    /// For the entries of a mark, in its order: the numbers of their [`AuthorDevice`].
+    pub(crate) author_devices: Vec<u8>,
     /// When it was accepted, in milliseconds since 1970; 0 if that is not known.
     pub(crate) accepted_ms: u64,
 }
@@ -43,6 +47,7 @@ pub(crate) struct Followed {
 pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientId) -> Result<(), Error> {
     let entry = &followed.entry;
     let at = work.verify(entry)?;
+    work.start_roster()?;
     let recorded = Recorded { is_late: false, accepted_ms: followed.accepted_ms };
     match &entry.item {
         Item::Content(Content::Create(create)) => created(work, entry, &create.group_info)?,
@@ -61,25 +66,11 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
             work.tell_closed(entry.author.as_ref(), me);
         }
         Item::Mark(Mark::Side { ids, .. }) => {
-            let commits = work.commits_on_side(entry, ids)?;
-            // With private handshakes, the cluster owes no removal.
-            let awaited = match work.record.has_unverified_leaves() {
-                true => work.removals_behind_last_message()?,
-                false => Vec::new(),
-            };
-            put_aside(work, entry, ids, recorded, me)?;
-            commits.iter().try_for_each(|commit| work.note_backlog_of_lost(commit, entry.seq))?;
+            put_aside(work, followed, ids, recorded, me)?;
             work.owe(&followed.owed_leaves)?;
-            let unowed = work.unowed_removals(ids)?;
-            work.note_late_removals(ids, |removal| unowed.contains(removal) || awaited.contains(removal))?;
-            work.note_overtaken_removals(&at.state, ids, me)?;
-            work.note_lost_additions(ids, me)?;
         }
         Item::Mark(Mark::Late { ids }) => {
-            put_aside(work, entry, ids, Recorded { is_late: true, ..recorded }, me)?;
-            work.note_late_removals(ids, |_| true)?;
-            work.note_overtaken_removals(&at.state, ids, me)?;
-            work.note_lost_additions(ids, me)?;
+            put_aside(work, followed, ids, Recorded { is_late: true, ..recorded }, me)?
         }
         Item::Mark(Mark::Stable { position }) => work.settle_up_to(*position)?,
     }
@@ -162,7 +153,12 @@ fn committed(
     branch_entries::forget_body(work.db, &work.group, &made.id)?;
     work.leave_behind(&head)?;
     resolve_pending(work, state, at, entry.seq, &author);
-    work.decide_intents(state)?;
+    if let Some(author) = entry.author.as_ref().filter(|_| taken == Taken::Held) {
+        work.fold_won(entry.seq, state, (author, message), me)?;
+    } else {
+        work.take_handshake(&made.id);
+    }
+    work.intents.confirm_branch(state);
     work.fork.additions.retain(|addition| addition.commit != state.0);
     match taken {
         // The branch that is winning has added this client again.
@@ -177,8 +173,12 @@ fn committed(
         Taken::Held => {
             work.complete_removals(head, state)?;
             stand_at_head(work, entry.seq, at, author.clone(), joining, me)?;
-            if let Some(((before, leaving), after)) = before.zip(work.roster(Some(state))?) {
+            if let Some(((before, mut leaving), after)) = before.zip(work.roster(Some(state))?) {
                 let gone = Vec::from_iter(before.ids().difference(&after.ids()).copied());
+                let has_left = |id: &&&[u8]| {
+                    Person::named(id).zip(work.decided_roster()).is_some_and(|(of, log)| log.has_left(&of))
+                };
+                leaving.extend(gone.iter().filter(has_left).map(|id| id.to_vec()));
                 changes::note_departures(work.db, &work.group, &gone, at.epoch)?;
                 work.note_changes(changes_of_people(&before, &after, &leaving, &author));
             }
@@ -215,7 +215,6 @@ fn stand_at_head(
     if let Some(from) = before.filter(|from| !ahead && !work.descends(&at.state, from)) {
         // The branch that this client stood on is not the one that the log has gone on with.
         work.renew_keys();
-        work.note_removals_left_behind(&from);
         work.events.push(EventKind::WentBack { from, to: Some(at.state) });
     }
     if joining || work.record.status == Status::Waiting {
@@ -231,9 +230,6 @@ fn stand_at_head(
     }
     work.note_member_in_log(&at.state);
     work.keep_owing(&opened, at.state);
-    work.forget_lost_additions(opened.mls());
-    work.forget_late_removals(opened.mls());
-    work.note_overtaken_removals(&at.state, &[], me)?;
     work.events.push(EventKind::EpochChanged { seq, epoch: at.epoch, state_id: at.state, authenticator, by });
     if !ahead {
         work.propose_again();
@@ -270,7 +266,9 @@ fn said(
         place: Place::Canonical { seq: entry.seq },
         index: None,
     };
-    decide(work, &made, message, Verdict { seq: entry.seq, dead: false }, Recorded::default(), me)
+    decide(work, &made, message, Verdict { seq: entry.seq, dead: false }, Recorded::default(), me)?;
+    work.fold_proposed(entry.seq, &id, me);
+    Ok(())
 }
 
 /// A message that the log decides about: taken in, if it was not before on a branch.
@@ -319,32 +317,33 @@ pub(super) fn conclude(
 /// Branch entries lost: they are read all the same, and whoever stands on them goes back.
 fn put_aside(
     work: &mut BranchWork<'_>,
-    entry: &LogEntry,
+    Followed { entry, author_devices, .. }: &Followed,
     ids: &[EntryId],
     recorded: Recorded,
     me: &ClientId,
 ) -> Result<(), Error> {
     let bodies: BTreeMap<_, &BranchEntry> = entry.bodies.iter().map(|body| (body.id(), body)).collect();
-    let verdict = Verdict { seq: entry.seq, dead: true };
+    let (verdict, mut commits) = (Verdict { seq: entry.seq, dead: true }, Vec::new());
     for (index, id) in ids.iter().enumerate() {
-        let kept = match bodies.contains_key(id) || work.nodes.contains_key(&id.as_state()) {
+        let kept = match bodies.contains_key(id) {
             true => None,
             false => {
                 branch_entries::body(work.db, &work.group, id)?.map(BranchEntry::try_from).transpose()?
             }
         };
-        match bodies.get(id).copied().or(kept.as_ref()) {
+        let body = bodies.get(id).copied().or(kept.as_ref());
+        match body {
             Some(body) => lost(work, (index, *id), body, verdict, recorded, me)?,
             None => lost_without_body(work, id, verdict)?,
         }
-    }
-    let commits: Vec<_> = ids.iter().filter_map(|id| work.nodes.get(&id.as_state()).cloned()).collect();
-    for node in commits {
-        work.repeat_lost(node.id.as_state(), recorded.is_late)?;
-        if node.is_own {
+        let author = AuthorDevice::from_index(author_devices.get(index).map_or(0, |number| (*number).into()));
+        work.fold_lost(entry.seq, (*id, body), author, me)?;
+        commits.extend(body.and_then(|body| LostCommit::of(work, *id, body)));
+        if work.nodes.get(&id.as_state()).is_some_and(|node| node.is_own) {
             work.renew_keys();
         }
     }
+    commits.iter().try_for_each(|commit| work.note_backlog_of_lost(commit, entry.seq, recorded.is_late))?;
     work.events.push(EventKind::PutAside { seq: entry.seq, entries: ids.len(), late: recorded.is_late });
     go_back(work, entry.seq)
 }
@@ -484,6 +483,8 @@ impl BranchWork<'_> {
         let nodes = &self.nodes;
         self.fork.forget_commits(|commit| nodes.contains_key(&commit.as_state()));
         self.fork.stable = position;
+        self.fold_stable(position);
+        self.conclude_forgotten_changes();
         if deleted > 0 {
             self.events.push(EventKind::StatesDeleted { position, deleted });
         }

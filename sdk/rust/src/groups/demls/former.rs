@@ -6,7 +6,7 @@
 use group_log::{
     ClientId, Content, StateId,
     flags::Flags,
-    fork::{BranchEntry, CommitFacts, Item, Mark},
+    fork::{BranchEntry, CommitFacts, Item},
 };
 
 use super::{
@@ -80,13 +80,8 @@ impl BranchWork<'_> {
         let (seq, times) = (self.record.seq, self.times.len());
         self.times.extend((followed.accepted_ms > 0).then_some((seq, followed.accepted_ms)));
         canonical.iter().chain(&entry.bodies).try_for_each(|body| self.read_aside(body, me))?;
-        match &entry.item {
-            Item::Content(Content::Commit(_)) => self.note_replacing_commit(head, entry.state_id)?,
-            Item::Mark(Mark::Side { ids, .. } | Mark::Late { ids }) if followed.owed_leaves.is_empty() => {
-                let unowed = self.unowed_removals(ids)?;
-                self.fork.keep_late_removals(ids, |removal| unowed.contains(removal));
-            }
-            _ => {}
+        if let Item::Content(Content::Commit(_)) = entry.item {
+            self.note_replacing_commit(head, entry.state_id)?;
         }
         // The time is not that of this client's entry `seq`.
         self.times.truncate(times);
@@ -102,7 +97,6 @@ impl BranchWork<'_> {
         if let Some((before, after)) = self.roster(Some(before))?.zip(self.roster(Some(after))?) {
             let gone = Vec::from_iter(before.ids().difference(&after.ids()).copied());
             changes::note_departures(self.db, &self.group, &gone, node.epoch)?;
-            self.fork.late_removals.retain(|late| !gone.contains(&&late.member.0[..]));
         }
         // It has no position in the log that this client follows.
         self.put_node(KnownEntry { verdict: Some(Verdict { seq: 0, dead: false }), ..node })

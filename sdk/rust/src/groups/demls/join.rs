@@ -1,7 +1,5 @@
 //! Joining: by a Welcome, or by an external commit to the newest GroupInfo.
 
-use std::collections::BTreeSet;
-
 use group_log::StateId;
 use openmls::prelude::{KeyPackageBundle, LeafNodeParameters, Welcome};
 use openmls_rust_crypto::RustCrypto;
@@ -22,8 +20,6 @@ use crate::{
         join_config,
         provider::Provider,
     },
-    intents::{Action, Target},
-    model::{Committed, Roster},
     store::{
         BranchWelcome, GroupRecord, Position, Resolution, Status,
         branch_entries::{self, KnownEntry},
@@ -50,13 +46,21 @@ pub(crate) fn join_welcome<'a>(
     invitation.check(joined.mls())?;
     let (state, epoch, at) = (invitation.state, invitation.epoch, invitation.position());
     let provisional = invitation.seq == 0;
-    let old = old.map(|old| old.leave_for(&invitation, &Roster::of(joined.mls()))).transpose()?;
+    let old = old.map(|old| old.leave_for(&invitation)).transpose()?;
     let mut work = match old {
         // What it read on the branch that has lost stays readable until the log says `Stable`.
         Some(mut old) if old.record.status == Status::Waiting => {
             if !provisional && old.record.seq > at.seq {
                 // The log has gone on past the state that is only held now: it is followed again from there.
                 old.record.advance(at);
+            }
+            let keeps_roster = match provisional {
+                true => old.states.contains(&old.record.state_id()),
+                // It has yet to read the verdicts on its own changes.
+                false => old.record.seq < at.seq,
+            };
+            if !keeps_roster {
+                old.forget_roster();
             }
             old
         }
@@ -110,37 +114,14 @@ pub(crate) fn join_welcome<'a>(
 }
 
 impl BranchWork<'_> {
-    fn leave_for(mut self, invitation: &Invitation, members: &Roster) -> Result<Self, Error> {
+    fn leave_for(mut self, invitation: &Invitation) -> Result<Self, Error> {
         if let Some(from) = self.fork.current().filter(|_| invitation.leaves_branch) {
-            // This client could not read the additions since its removal, but the Welcome shows their result.
-            let (line, members) = (BTreeSet::from_iter(self.line(&invitation.state)), members.ids());
-            for removal in self.fork.removals.iter_mut().filter(|of| line.contains(&StateId(of.commit))) {
-                removal.is_undone |= members.contains(&removal.member.0[..]);
-            }
-            self.note_removals_left_behind(&from);
             self.resolve(Resolution::SetAside);
             self.stand(None)?;
             self.record.status = Status::Waiting;
             self.events.extend((invitation.seq > 0).then_some(EventKind::WentBack { from, to: None }));
         }
         Ok(self)
-    }
-
-    /// After a Welcome of the branch that had removed this client: ends the intents whose repetition could reverse what the branch has done since.
-    /// If the branch loses, the other members repeat its additions.
-    pub(crate) fn end_overtaken_intents(&mut self) -> Result<(), Error> {
-        let (current, members) = (self.active()?, self.look(Roster::of)?);
-        let is_member = |target: &Target| members.keys().any(|key| target.covers(&key.member));
-        let overtaken = self.intents.keys(|intent| {
-            intent.provisional_in().is_some_and(|state| self.descends(&current, &state))
-                && match &intent.action {
-                    Action::Remove(target) => is_member(target),
-                    Action::Invite(_) => true,
-                    _ => false,
-                }
-        });
-        self.intents.complete(&overtaken, &Committed::NothingToDo, None);
-        Ok(())
     }
 
     /// Whether this client acts in `state` or in one that follows it.
@@ -155,6 +136,7 @@ impl BranchWork<'_> {
             self.put_node(canonical_state(at.state, parent, at.epoch, at.seq))?;
             self.record.advance(at);
             self.note_member_in_log(&at.state);
+            self.rebase_roster(&at.state, at.seq)?;
         }
         Ok(())
     }

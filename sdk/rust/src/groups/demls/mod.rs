@@ -1,5 +1,5 @@
 //! One DeMLS group and everything that may happen to it: several states side by side, the canonical log followed strictly in order,
-//! branches read as they come, and what is owed after a branch has lost.
+//! branches read as they come, and the repairs after a branch has lost.
 //!
 //! No network: an operation works on a [`BranchWork`] inside one transaction of the state file, which holds all of it or nothing.
 
@@ -12,15 +12,17 @@ mod follow;
 mod former;
 mod history;
 mod join;
-mod late_removals;
-mod lost_additions;
 mod names;
+mod owed;
 mod process;
 mod readers;
 mod repair;
+mod roster;
 mod send;
+mod statement;
 #[cfg(test)]
 mod tests;
+mod verdicts;
 mod work;
 
 pub(crate) use self::{
@@ -30,9 +32,8 @@ pub(crate) use self::{
     fallback::{Fallback, gateway_is_behind},
     follow::{Followed, apply},
     join::{join_external, join_welcome},
-    late_removals::late_removals,
+    owed::{owe, owed_removals},
     readers::Obstacle,
-    repair::{owe, owed_removals},
     send::{answered, encrypt},
     work::{BranchWork, OpenStates},
 };

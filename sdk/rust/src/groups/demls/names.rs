@@ -38,6 +38,16 @@ impl BranchWork<'_> {
         }
     }
 
+    /// Whether the roster lets a client name the group, although the head may not be repaired yet.
+    fn awaits_right_to_name(&self, sender: &[u8]) -> Result<bool, Error> {
+        let Some((outlook, client)) = self.outlook()?.zip(ClientId::new(sender.to_vec()).ok()) else {
+            return Ok(false);
+        };
+        let is_in = outlook.awaits(&client)
+            || outlook.tree().device_of(&client).is_some_and(|of| !outlook.excludes(of));
+        Ok(is_in && may_name(outlook.roster().roles(), sender))
+    }
+
     /// The log has recorded an entry that may hold a provisional name. `before` was shown until the log's entry was read.
     pub(super) fn judge_name(
         &mut self,
@@ -54,7 +64,8 @@ impl BranchWork<'_> {
                 let roles = self.look_at(&head, roles::of)?;
                 let has_newcomer = |readers: Roster| members.since(&readers).next().is_some();
                 Judgement {
-                    holds: members.ids().contains(sender) && may_name(roles.as_ref(), sender),
+                    holds: (members.ids().contains(sender) && may_name(roles.as_ref(), sender))
+                        || self.awaits_right_to_name(sender)?,
                     is_missed: is_late || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
                     may_retell: may_name(roles.as_ref(), me.as_bytes()),
                 }

@@ -2,17 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use group_log::person::person_of;
 use group_log::{ClientId, Content, EntryId, StateId, flags::Flags};
-use openmls::prelude::{LeafNodeIndex, Sender};
+use openmls::prelude::{LeafNodeIndex, MlsGroup, Sender};
 
-use super::{send, work::BranchWork};
+use super::{roster::tree_of, send, work::BranchWork};
 use crate::{
     demls::{DemlsError, DemlsGroup, DemlsMessage, Processed, StagedDemlsCommit, states::StateChange},
     error::Error,
     event::EventKind,
     groups::common::{changes::check_sender, identity::client_id_of, keeps_a_leaf, leaving_clients, roles},
+    intents::{Action, Cause, Departed},
+    limits::MAX_BRANCH_ADDITIONS,
     model::{MemberKey, Place, Roster},
-    store::{branch_entries::KnownEntry, changes},
+    store::{Addition, branch_entries::KnownEntry, changes},
 };
 
 /// An entry, and where it is.
@@ -86,9 +89,10 @@ impl BranchWork<'_> {
             Err(error) => return Ok(Taken::Unprocessable(error.to_string())),
         };
         self.note_removals(made, &parent, &staged);
-        self.note_repetitions(made.id, &made.parent, Flags::of(message));
+        let outlook = || self.outlook().ok().flatten();
         let notices =
-            roles::notices(parent.mls(), staged.sender(), staged.commit(), message, &self.fork.owed);
+            roles::notices(parent.mls(), staged.sender(), staged.commit(), message, &self.fork.owed, outlook);
+        let tree = (!made.is_final()).then(|| tree_of(parent.mls()));
         let before = Roster::of(parent.mls());
         let own = parent.mls().own_leaf_node().map(|leaf| client_id_of(leaf.credential()).to_vec());
         let removes = staged.commit().remove_proposals().next().is_some();
@@ -134,13 +138,20 @@ impl BranchWork<'_> {
             stored => stored?,
         }
         self.notices.extend(notices);
-        if let Some(by) = committer.filter(|_| !made.is_final()) {
+        if let Some((by, tree)) = committer.zip(tree) {
             self.note_additions(state, &by, &before, merged.next.mls());
+            if let Ok(author) = ClientId::new(by.member) {
+                self.note_commit(
+                    (made.id, made.parent),
+                    (&author, message),
+                    (&tree, &tree_of(merged.next.mls())),
+                );
+            }
         }
         self.fork.may_owe_unseen &= is_external || !made.is_final();
         self.owes_name |= is_external && !matches!(made.place, Place::Side { .. });
         if removes {
-            self.cancel_adds(&before, merged.next.mls(), Flags::of(message), made.is_final())?;
+            self.cancel_invitations(&before, merged.next.mls(), message);
         }
         Ok(if stays { Taken::Held } else { Taken::Removed })
     }
@@ -181,25 +192,58 @@ impl BranchWork<'_> {
         // A client that loses only a former leaf is not removed.
         for removal in staged.commit().remove_proposals() {
             let leaf = removal.remove_proposal().removed();
-            match at(leaf).filter(|member| !keeps_a_leaf(parent.mls(), member, &removed)) {
-                Some(member) if *removal.sender() == Sender::Member(leaf) => {
-                    self.fork.note_leave(made.id, &by, member)
-                }
-                Some(member) => self.fork.note_removal(made.id, &by, member, false),
-                None => {}
+            if let Some(member) = at(leaf).filter(|member| !keeps_a_leaf(parent.mls(), member, &removed)) {
+                self.fork.note_removal(made.id, &by, member, *removal.sender() == Sender::Member(leaf));
             }
         }
-        for add in staged.commit().add_proposals() {
-            let added = client_id_of(add.add_proposal().key_package().leaf_node().credential());
-            for index in 0..self.fork.removals.len() {
-                let removal = &self.fork.removals[index];
-                let undoes = removal.member.0 == added
-                    && (removal.commit == made.id.0
-                        || self.descends(&made.parent, &StateId(removal.commit))
-                        || !self.is_only_repeated_since(&removal.member, removal));
-                self.fork.removals[index].is_undone |= undoes;
-            }
+    }
+
+    /// The commit of `by` that leads to `state` takes the group from `before` to `next`, and is not in the log.
+    pub(super) fn note_additions(
+        &mut self,
+        state: StateId,
+        by: &MemberKey,
+        before: &Roster,
+        next: &MlsGroup,
+    ) {
+        let people: BTreeSet<_> = before.keys().map(|key| person_of(&key.member)).collect();
+        for invitee in Roster::of(next).since(before).filter(|key| key.member != by.member) {
+            let is_new_device = people.contains(person_of(&invitee.member));
+            self.fork.additions.push(Addition {
+                commit: state.0,
+                by: by.clone(),
+                invitee: invitee.clone(),
+                is_new_device,
+            });
         }
+        let excess = self.fork.additions.len().saturating_sub(MAX_BRANCH_ADDITIONS);
+        self.fork.additions.drain(..excess);
+    }
+
+    /// A commit leads from `before` to `next`, on whichever branch: cancels the stored invitations that would undo its removals, unless it
+    /// only repeats earlier ones.
+    pub(super) fn cancel_invitations(&mut self, before: &Roster, next: &MlsGroup, message: &[u8]) {
+        let after = Roster::of(next);
+        let repeats = Flags::of(message).has(Flags::REPEATS_REMOVALS);
+        if let Some(departed) = Departed::between(&before.ids(), &after.ids()).filter(|_| !repeats) {
+            self.intents.depart(&departed, Cause::Commit, false);
+        }
+    }
+
+    /// The log has gone from the state `before` to `head`: ends the stored removals that this has made for good.
+    pub(super) fn complete_removals(&mut self, before: StateId, head: StateId) -> Result<(), Error> {
+        if self.intents.open().any(|intent| matches!(intent.action, Action::Remove(_)))
+            && let (Some(before), Some(after)) = (self.roster(Some(before))?, self.roster(Some(head))?)
+        {
+            let outlook = self.outlook()?;
+            let mut staying = after.ids();
+            staying.extend(
+                outlook.iter().flat_map(|roster| roster.awaited()).map(|device| device.client().as_bytes()),
+            );
+            Departed::between(&before.ids(), &staying)
+                .inspect(|departed| self.intents.complete_removals(departed));
+        }
+        Ok(())
     }
 
     /// Takes in an application message or a proposal. Returns false if it may be readable later.
@@ -246,7 +290,7 @@ impl BranchWork<'_> {
                     let leaving = leaving_clients(parent.mls());
                     parent.accept_proposal(*proposal)?;
                     for leaver in leaving_clients(parent.mls()).iter().filter(|id| !leaving.contains(id)) {
-                        self.cancel_adds_of_leaver(parent.mls(), leaver);
+                        self.note_leave(made.id, made.parent, leaver, &tree_of(parent.mls()));
                     }
                     self.store_again(made.parent, parent)?;
                 }

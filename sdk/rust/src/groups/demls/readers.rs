@@ -19,7 +19,7 @@ pub(super) struct Knowledge {
     pub(super) removed: BTreeSet<Vec<u8>>,
     /// Whether its own state is in the log.
     pub(super) is_final: bool,
-    /// The devices that a commit has removed which is neither in the log nor before the older state.
+    /// The devices that the roster excludes, and that no commit of the log has removed yet.
     pub(super) undecided: BTreeSet<Vec<u8>>,
     /// The people who are banned in its own state.
     pub(super) banned: BTreeSet<Vec<u8>>,

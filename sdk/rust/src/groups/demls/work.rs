@@ -27,6 +27,7 @@ use crate::{
         Again, ForkRecord, GroupRecord, OutboxItem, Rank, Status,
         branch_entries::{self, KnownEntry},
         groups, history, messages, outbox,
+        rosters::{self, Merged},
     },
 };
 
@@ -37,6 +38,9 @@ pub(crate) struct BranchWork<'a> {
     /// The commits that are known, by the state that each leads to.
     pub(super) nodes: BTreeMap<StateId, KnownEntry>,
     pub(super) states: BranchStates,
+    /// `None` while this client holds no state to start from.
+    pub(super) merged: Option<Merged>,
+    pub(super) has_roster_changed: bool,
     /// The state that was used last, open, and exactly as it is stored.
     last: Cell<Option<(StateId, DemlsGroup)>>,
     outbox_before: Vec<OutboxItem>,
@@ -49,6 +53,7 @@ pub(crate) struct BranchWork<'a> {
 pub(crate) struct OpenStates {
     states: BranchStates,
     nodes: BTreeMap<StateId, KnownEntry>,
+    merged: Option<Merged>,
     id: StateId,
     pub(crate) last: DemlsGroup,
 }
@@ -80,7 +85,7 @@ pub(crate) fn begin<'a>(
     let states = BranchStates::open(&SqliteRecords::new(db), mls_group_id(&group)).map_err(damaged)?;
     let mut fork = ForkRecord::new(old.as_ref().map(|old| &old.fork));
     if let Some(old) = old.as_ref().filter(|old| new_leaf_seq.is_some() && !old.record.has_ended()) {
-        (fork.removals, fork.late_removals) = (old.fork.removals.clone(), old.fork.late_removals.clone());
+        (fork.removals, fork.inherited_removals) = (old.fork.removals.clone(), old.unrepaired_removals()?);
     }
     let mut base = Base::begin(group, record, old.as_deref());
     // After a Welcome from a branch the log is read from its beginning, so nothing is skipped.
@@ -95,7 +100,19 @@ pub(crate) fn begin<'a>(
     let (record_before, outbox_before, nodes) =
         old.map(|old| (old.record_before, old.outbox_before, old.nodes)).unwrap_or_default();
     let last = Cell::default();
-    let mut work = BranchWork { base, fork, nodes, states, last, outbox_before, record_before, db, crypto };
+    let mut work = BranchWork {
+        base,
+        fork,
+        nodes,
+        states,
+        merged: None,
+        has_roster_changed: true,
+        last,
+        outbox_before,
+        record_before,
+        db,
+        crypto,
+    };
     match new_leaf_seq {
         Some(seq) => work.retire_states(seq)?,
         None => work.forget_states()?,
@@ -122,16 +139,18 @@ impl<'a> BranchWork<'a> {
         record: GroupRecord,
         open: Option<OpenStates>,
     ) -> Result<Self, Error> {
-        let (states, nodes, last) = match open {
-            Some(OpenStates { states, nodes, id, last }) => (states, nodes, Some((id, last))),
+        let (states, nodes, merged, last) = match open {
+            Some(OpenStates { states, nodes, merged, id, last }) => (states, nodes, merged, Some((id, last))),
             None => {
                 let states =
                     BranchStates::open(&SqliteRecords::new(db), mls_group_id(group)).map_err(damaged)?;
-                (states, branch_entries::commits(db, group)?, None)
+                (states, branch_entries::commits(db, group)?, rosters::read(db, group)?, None)
             }
         };
         let outbox = outbox::read(db, &group.into())?;
-        Ok(BranchWork {
+        let mut work = BranchWork {
+            merged,
+            has_roster_changed: false,
             last: Cell::new(last),
             fork: record.fork.clone().unwrap_or_default(),
             nodes,
@@ -141,7 +160,26 @@ impl<'a> BranchWork<'a> {
             base: Base::new(group.clone(), record, outbox),
             db,
             crypto,
-        })
+        };
+        work.update_repairs()?;
+        Ok(work)
+    }
+
+    /// Compares the current state with the roster, if either has changed since the group was loaded.
+    fn update_repairs(&mut self) -> Result<(), Error> {
+        self.start_roster()?;
+        let is_same = |before: &GroupRecord| {
+            (&before.status, before.leaving, before.proposals_pending)
+                == (&self.record.status, self.record.leaving, self.record.proposals_pending)
+                && before
+                    .fork
+                    .as_ref()
+                    .is_some_and(|fork| fork.current() == self.fork.current() && fork.owed == self.fork.owed)
+        };
+        if self.has_roster_changed || !self.record_before.as_ref().is_some_and(is_same) {
+            self.fork.repairs = self.find_repairs()?;
+        }
+        Ok(())
     }
 
     /// Writes what is not written yet. Also returns what the next operation can go on with.
@@ -151,6 +189,10 @@ impl<'a> BranchWork<'a> {
         {
             self.record.proposals_pending = self.look_at(&current, MlsGroup::has_pending_proposals)?;
         }
+        self.update_repairs()?;
+        if self.has_roster_changed {
+            rosters::write(self.db, &self.group, self.merged.as_ref())?;
+        }
         self.record.fork = Some(self.fork.clone());
         let changed = self.record_before.as_ref() != Some(&self.record);
         if changed {
@@ -158,8 +200,8 @@ impl<'a> BranchWork<'a> {
         }
         outbox::write(self.db, &(&self.group).into(), &self.outbox_before, &self.outbox)?;
         let changed = changed || self.outbox != self.outbox_before;
-        let (states, nodes) = (self.states, self.nodes);
-        let open = self.last.into_inner().map(|(id, last)| OpenStates { states, nodes, id, last });
+        let (states, nodes, merged) = (self.states, self.nodes, self.merged);
+        let open = self.last.into_inner().map(|(id, last)| OpenStates { states, nodes, merged, id, last });
         Ok((self.base.into_saved(self.db, changed)?, open))
     }
 
@@ -319,10 +361,12 @@ impl<'a> BranchWork<'a> {
             self.note_failed(own, &Unsent::NotMember);
         }
         self.fork.owed.clear();
-        match self.record.moves_to_new_leaf() {
-            true => self.retire_states(self.record.seq + 1),
-            false => self.forget_states(),
+        if !self.record.moves_to_new_leaf() {
+            return self.forget_states();
         }
+        self.fork.inherited_removals = self.unrepaired_removals()?;
+        self.forget_roster();
+        self.retire_states(self.record.seq + 1)
     }
 
     /// Deletes all states, and what is known of the commits between them.
@@ -331,6 +375,7 @@ impl<'a> BranchWork<'a> {
         self.store(all.into_iter().fold(StateChange::new(), StateChange::delete))?;
         branch_entries::forget_all(self.db, &self.group)?;
         self.nodes.clear();
+        self.forget_roster();
         self.fork.set_current(None);
         Ok(())
     }
@@ -360,7 +405,9 @@ impl<'a> BranchWork<'a> {
             state_id: current.unwrap_or(self.record.state_id()),
             provisional: current.is_some_and(|state| state != self.record.state_id()),
             retained_states: self.states.ids().count(),
-            repairing: !self.fork.owed.is_empty() || !Again::of(self.intents.rows()).is_empty(),
+            repairing: !(self.fork.owed.is_empty()
+                && self.fork.repairs.is_empty()
+                && Again::of(self.intents.rows()).is_empty()),
             ..view.unwrap_or_else(|| self.base.view(None))
         })
     }

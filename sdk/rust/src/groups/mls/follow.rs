@@ -224,7 +224,7 @@ fn stage(work: &mut GroupWork, message: &[u8]) -> Result<Box<StagedCommit>, Stri
     let sender = processed.sender().clone();
     match processed.into_content() {
         ProcessedMessageContent::StagedCommitMessage(staged) => {
-            work.base.notices.extend(roles::notices(mls, &sender, &staged, message, &[]));
+            work.base.notices.extend(roles::notices(mls, &sender, &staged, message, &[], || None));
             Ok(staged)
         }
         ProcessedMessageContent::OwnPendingCommit | ProcessedMessageContent::OwnPrivateMessage => {

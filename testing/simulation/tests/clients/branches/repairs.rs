@@ -198,9 +198,9 @@ fn whom_a_lost_branch_removed_and_then_added_is_added_again() {
         service.heal().await;
         service.stable(group).await;
         finish(ann, group).await;
-        assert_eq!(ann.group(group).unwrap().members.len(), 3, "the removal is made first");
-        finish(cy, group).await;
-        assert_eq!(cy.group(group).unwrap().members.len(), 4);
+        assert_eq!(ann.group(group).unwrap().members.len(), 4);
+        heal_and_check(service, group, &members).await;
+        assert_eq!(members[1].group(group).unwrap().status, Status::Active);
     });
 }
 

@@ -95,10 +95,14 @@ impl Base {
         self.stored_intents = stored;
     }
 
+    pub(crate) fn next_call(&mut self) -> u64 {
+        self.record.next_item += 1;
+        self.record.next_item - 1
+    }
+
     /// Stores intents as a new call, and returns its id.
     pub(crate) fn push_intents(&mut self, origin: Origin, is_whole: bool, actions: Vec<Action>) -> u64 {
-        let id = self.record.next_item;
-        self.record.next_item += 1;
+        let id = self.next_call();
         self.record.has_dropped_state &= origin != Origin::User;
         self.intents.push(id, origin, is_whole, actions);
         id

@@ -106,6 +106,10 @@ impl<'a> Work<'a> {
         let (inviter, shows_leaves) = (invitation.entry.author.clone(), invitation.entry.shows_leaves());
         let provenance = invitation.entry.provenance(invitation.provenance.clone(), invitation.epoch);
         let provider = Provider::new(Arc::clone(crypto), before.clone());
+        // Such a client skips no entry, so it learns what becomes of its changes on branches.
+        let reads_on = invitation.leaves_branch
+            || groups::read_record(db, &invitation.group)?
+                .is_some_and(|record| record.status == Status::Waiting);
         let (after, mut work) = if invitation.kind == GroupKind::Demls {
             let old = BranchWork::load(db, crypto, &invitation.group)?;
             let work = demls::join_welcome(db, crypto, &provider, invitation, old, policy, private)?;
@@ -116,10 +120,11 @@ impl<'a> Work<'a> {
             (after, Work::Single(work))
         };
         work.load_intents(db)?;
-        if is_removed_on_branch && let Work::Branching(work) = &mut work {
-            work.end_overtaken_intents()?;
+        if reads_on {
+            work.intents.restart()
+        } else {
+            work.intents.resync()
         }
-        work.intents.resync();
         (work.record.leaving, work.record.is_declined) = (false, false);
         if is_new_stay {
             let leave = work.intents.keys(|intent| intent.action == Action::Leave);

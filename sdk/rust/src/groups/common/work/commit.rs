@@ -41,7 +41,11 @@ impl Work<'_> {
         // The chain hash tells which it is. Neither, if the gateway wrote it under another name.
         let mut entries = wire::pending_contents(pending, record).into_iter().map(entry);
         let Some(entry) = entries.find(|entry| self.verify(entry).is_ok()) else { return Ok(false) };
-        self.apply(&Followed { entry, owed_leaves: Vec::new(), accepted_ms: 0 }, me).map(|()| true)
+        self.apply(
+            &Followed { entry, owed_leaves: Vec::new(), author_devices: Vec::new(), accepted_ms: 0 },
+            me,
+        )
+        .map(|()| true)
     }
 
     /// Builds a commit that does what is left of `draft` in the state that this client acts in. Returns the state that it leads to, or

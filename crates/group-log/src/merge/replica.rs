@@ -1,0 +1,389 @@
+//! One party's copy of the roster, with what it takes to fold handshakes and to plan repairs.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use super::{
+    Act, Author, Decision, Device, Handshake, Notice, Person, Provisional, Purpose, Refusal, Register,
+    Roster, Seen, Statement, Tree,
+    register::Write,
+    tree::{first_roles, holders},
+};
+use crate::{
+    ids::{ClientId, EntryId, StateId},
+    limits::MAX_ROSTER_MEMBERS,
+    roles::{Role, Roles},
+};
+
+/// How many handshakes a replica remembers. A decision may not find an ancestor beyond them, and then counts as concurrent with it.
+pub(super) const MAX_KNOWN_HANDSHAKES: usize = 1024;
+
+/// The roster at the head of the log, or after a queue of undecided handshakes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replica {
+    pub(super) fold: Provisional,
+    /// The state at the head of the log.
+    pub(super) tree: Tree,
+    /// The admitted devices that get a new leaf if they have none.
+    pub(super) awaited: BTreeSet<Device>,
+    /// The newest decisions, and the newest commits outside the canonical history.
+    pub(super) known: VecDeque<Known>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Known {
+    pub(super) entry: EntryId,
+    pub(super) parent: StateId,
+    /// `None` if it decides nothing.
+    pub(super) author: Option<Person>,
+    pub(super) is_commit: bool,
+    pub(super) is_canonical: bool,
+}
+
+/// How the log has recorded a handshake.
+#[derive(Clone, Copy, Debug)]
+pub enum Outcome<'a> {
+    /// As a canonical commit, which leads to this state.
+    Won(&'a Tree),
+    /// As a canonical proposal.
+    Proposed,
+    /// In a `Side` or `Late` mark.
+    Lost(AuthorDevice),
+}
+
+/// What the gateway that reported a commit says about its author's device.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AuthorDevice {
+    /// Nothing. The commit counts if the device has a leaf or awaits one.
+    #[default]
+    Unknown = 0,
+    /// The device was signed out or revoked at that gateway's site, after the site had accepted the commit.
+    RetiredAfterwards = 1,
+    /// The device was revoked elsewhere, so the commit does not count.
+    Retired = 2,
+}
+
+impl AuthorDevice {
+    /// Returns the value with this number. An unknown number says nothing.
+    pub fn from_index(index: i32) -> Self {
+        [Self::RetiredAfterwards, Self::Retired]
+            .into_iter()
+            .find(|of| *of as i32 == index)
+            .unwrap_or_default()
+    }
+}
+
+impl Replica {
+    /// Starts from the state at the sequence number `seq`. It has no opinion on decisions that were made without knowing that state.
+    pub fn new(seq: u64, tree: Tree) -> Self {
+        let fold = Provisional::new(Roster::new(seq, tree.people(), tree.roles.as_ref()), seq);
+        Replica { fold, tree, awaited: BTreeSet::new(), known: VecDeque::new() }
+    }
+
+    /// Returns the roster.
+    pub fn roster(&self) -> &Roster {
+        &self.fold.roster
+    }
+
+    /// Returns the state at the head of the log.
+    pub fn tree(&self) -> &Tree {
+        &self.tree
+    }
+
+    /// Folds a handshake that the log records at `seq`. `anchor` is the sequence number of its newest canonical ancestor, or 0 if unknown.
+    pub fn record(
+        &mut self,
+        seq: u64,
+        anchor: u64,
+        handshake: &Handshake,
+        outcome: Outcome<'_>,
+    ) -> Vec<Notice> {
+        let position = match &handshake.purpose {
+            Purpose::Decision { statement, .. } => statement.seen.position.min(seq.saturating_sub(1)),
+            Purpose::Repair { position } => (*position).min(seq.saturating_sub(1)),
+            Purpose::Join => seq,
+        };
+        let Outcome::Won(after) = outcome else { return self.decide(seq, anchor, handshake, outcome) };
+        self.drop_absent_members(|_, decided| position > 0 && decided <= position);
+        self.appoint_stand_in(handshake);
+        let mut notices = self.decide(seq, anchor, handshake, outcome);
+        let mut before = std::mem::replace(&mut self.tree, after.clone());
+        // A member who awaits a new leaf does not go with the old one.
+        let staying: BTreeSet<_> = after.devices.iter().map(Device::person).collect();
+        let waiting: BTreeSet<_> = self.awaited.iter().map(Device::person).collect();
+        before.devices.retain(|of| staying.contains(of.person()) || !waiting.contains(of.person()));
+        notices.extend(self.fold.roster.follow(position, &before, after));
+
+        // A leaf that is about to be replaced is still there after a resync, or a repair at position 0.
+        let is_complete = position > 0 && handshake.purpose != Purpose::Join;
+        let present: BTreeSet<_> = after.devices.iter().filter(|_| is_complete).collect();
+        let added: BTreeSet<_> = handshake.added.iter().map(Device::client).collect();
+        let admitted = handshake.acts().filter_map(|act| match act {
+            Act::Admit(device) => after.device_of(device.client()).map(Device::client),
+            _ => None,
+        });
+        let added: BTreeSet<_> = admitted.chain(added).collect();
+        let roster = &self.fold.roster;
+        self.awaited.retain(|of| roster.admits(of) && !present.contains(of) && !added.contains(of.client()));
+        notices
+    }
+
+    /// Folds a `Stable` mark.
+    pub fn forget(&mut self, stable: u64) {
+        self.fold.roster.forget(stable);
+    }
+
+    /// Returns the replica after the undecided handshakes of a party that has the log up to `position`, each with its anchor.
+    ///
+    /// `end` is the state of a branch that continues the log. What it has changed without a decision that is known here is taken over.
+    #[must_use]
+    pub fn with_queue<'a>(
+        &self,
+        position: u64,
+        queue: impl IntoIterator<Item = (&'a Handshake, u64)>,
+        end: Option<&Tree>,
+    ) -> Self {
+        let mut next = self.clone();
+        next.fold.position = position;
+        for (handshake, anchor) in queue {
+            next.decide(Write::QUEUED, anchor, handshake, Outcome::Lost(AuthorDevice::Unknown));
+        }
+        if let Some(end) = end {
+            next.fold.roster.follow(0, &self.tree, end);
+        }
+        next
+    }
+
+    /// Returns the statement of these acts, for a commit that is made now.
+    pub fn statement(&self, acts: BTreeSet<Act>) -> Statement {
+        Statement { seen: self.fold.seen(&acts), acts }
+    }
+
+    /// Returns whether the roster is as the act wants it.
+    pub fn holds(&self, act: &Act) -> bool {
+        self.roster().allows(&act.main_register()) == act.allows()
+    }
+
+    /// Returns whether an undecided handshake has a say in whether the act [holds](Replica::holds).
+    pub fn is_undecided(&self, act: &Act) -> bool {
+        self.fold.is_queued(&act.main_register())
+    }
+
+    /// Returns whether a device's leaf has to be removed. The replica says that of nobody who is unknown to it.
+    pub fn excludes(&self, device: &Device) -> bool {
+        !self.roster().admits(device) && self.knows(device.person())
+    }
+
+    /// Returns whether the person has been a member, or the subject of a decision.
+    pub fn knows(&self, person: &Person) -> bool {
+        self.roster().registers.contains_key(&Register::Member(person.clone()))
+    }
+
+    /// Returns who has made the person a member, if that was a recent decision.
+    pub fn inviter_of(&self, person: &Person) -> Option<&Person> {
+        let value = self.roster().value(&Register::Member(person.clone()));
+        value.writes.iter().rev().filter(|_| value.allows).find_map(|write| self.author_of(&write.entry?))
+    }
+
+    /// Returns whether the person is out by their own decision, and by nobody else's.
+    pub fn has_left(&self, person: &Person) -> bool {
+        let value = self.roster().value(&Register::Member(person.clone()));
+        let is_own = |write: &Write| write.entry.and_then(|entry| self.author_of(&entry)) == Some(person);
+        !value.allows && value.writes.iter().all(is_own)
+    }
+
+    /// Returns the author of a recent decision.
+    pub fn author_of(&self, entry: &EntryId) -> Option<&Person> {
+        self.known.iter().rfind(|known| known.entry == *entry)?.author.as_ref()
+    }
+
+    /// Returns the devices that get a new leaf if they have none.
+    pub fn awaited(&self) -> &BTreeSet<Device> {
+        &self.awaited
+    }
+
+    /// Returns whether a device with this id is awaited.
+    pub fn awaits(&self, client: &ClientId) -> bool {
+        let first = self.awaited.range(Device::new(client.clone(), 0)..).next();
+        first.is_some_and(|device| device.client() == client)
+    }
+
+    /// Takes over an act that an earlier replica of the same party has counted, and that is not repaired yet.
+    pub fn inherit(&mut self, act: &Act) {
+        let roster = &mut self.fold.roster;
+        act.registers()
+            .into_iter()
+            .for_each(|register| roster.replace(register, roster.horizon, act.allows()));
+        roster.name_heir(0);
+        if let Act::Admit(device) = act {
+            self.awaited.insert(device.clone());
+        }
+    }
+
+    /// Stops waiting for devices that no longer exist.
+    pub fn give_up(&mut self, is_gone: impl Fn(&ClientId) -> bool) {
+        self.awaited.retain(|device| !is_gone(device.client()));
+    }
+
+    /// Returns the roles that a state with these clients should have, after one with the roles `held`.
+    ///
+    /// A state with roles needs an admin who has a leaf. Until one of the roster's has, others stand in.
+    pub fn roles_for(&self, held: Option<&Roles>, members: &[Bytes]) -> Option<Roles> {
+        let mut roles = self.roster().roles().cloned().or_else(|| held.map(|_| first_roles()))?;
+        let present: BTreeSet<_> = members.iter().filter_map(|id| Person::named(id)).collect();
+        let admins = holders(Some(&roles), Role::Admin);
+        admins.difference(&present).for_each(|absent| roles.assign(absent.as_bytes(), Role::Member));
+        if admins.is_disjoint(&present) {
+            let stand_ins = held?.among(members);
+            stand_ins.holders(Role::Admin).for_each(|admin| roles.assign(admin, Role::Admin));
+        }
+        Some(roles)
+    }
+
+    fn decide(&mut self, seq: u64, anchor: u64, handshake: &Handshake, outcome: Outcome<'_>) -> Vec<Notice> {
+        let is_canonical = !matches!(outcome, Outcome::Lost(_));
+        let decision = self.decision(seq, anchor, handshake, outcome);
+        let mut notices = Vec::new();
+        if let Some(decision) = &decision {
+            // Somebody who returns does not get their old role back.
+            self.drop_absent_members(|person, _| decision.acts.contains(&Act::Invite(person.clone())));
+            notices = match seq {
+                Write::QUEUED => self.fold.push(decision),
+                seq => self.fold.roster.merge(seq, decision),
+            };
+            self.await_devices(decision, &notices);
+        }
+        self.awaited.extend(handshake.added.iter().cloned());
+        let roster = &self.fold.roster;
+        self.awaited.retain(|device| roster.admits(device));
+        while self.awaited.len() > MAX_ROSTER_MEMBERS as usize {
+            self.awaited.pop_last();
+        }
+        if decision.is_some() || !is_canonical {
+            let Handshake { entry, parent, is_commit, .. } = *handshake;
+            let author = match &handshake.purpose {
+                Purpose::Decision { author, .. } => Some(author.person().clone()),
+                _ => None,
+            };
+            self.known.push_back(Known { entry, parent, author, is_commit, is_canonical });
+            self.known.drain(..self.known.len().saturating_sub(MAX_KNOWN_HANDSHAKES));
+        }
+        notices
+    }
+
+    fn decision(
+        &self,
+        seq: u64,
+        anchor: u64,
+        handshake: &Handshake,
+        outcome: Outcome<'_>,
+    ) -> Option<Decision> {
+        let Purpose::Decision { author, sets_first_roles, statement } = &handshake.purpose else {
+            return None;
+        };
+        let last = if seq == Write::QUEUED { self.fold.position } else { seq.saturating_sub(1) };
+        let mut seen =
+            Seen { position: statement.seen.position.min(last), queued: statement.seen.queued.clone() };
+        if statement.acts.is_empty() {
+            return None;
+        }
+        seen.queued.extend(self.ancestors(handshake, anchor));
+        if !handshake.is_commit && self.has_returned(author, &seen) {
+            return None;
+        }
+        let is_retired = match outcome {
+            Outcome::Lost(AuthorDevice::Retired) => true,
+            // A person who is out gets the more telling refusal.
+            Outcome::Lost(AuthorDevice::Unknown) => {
+                self.roster().admits(author)
+                    && !self.tree.devices.contains(author)
+                    && !self.awaited.contains(author)
+            }
+            _ => false,
+        };
+        let author = match (is_retired, sets_first_roles) {
+            (true, _) => Author::Retired(author.clone()),
+            (false, true) => Author::Founder(author.clone()),
+            (false, false) => Author::Device(author.clone()),
+        };
+        Some(Decision { entry: handshake.entry, author, acts: statement.acts.clone(), seen })
+    }
+
+    /// Whether a proposal to leave belongs to an earlier membership. Any member can upload a copy of an old one, and a device that does not
+    /// know of its new invitation repeats its own.
+    fn has_returned(&self, device: &Device, seen: &Seen) -> bool {
+        let value = self.roster().value(&Register::Member(device.person().clone()));
+        let is_canonical = |entry| self.known.iter().all(|known| known.entry != entry || known.is_canonical);
+        let has_old_leaf = self.awaited.contains(device) && self.tree.devices.contains(device);
+        let is_later =
+            |write: &Write| !write.is_in(seen) && (has_old_leaf || write.entry.is_none_or(is_canonical));
+        value.allows && value.writes.iter().any(is_later)
+    }
+
+    /// The decisions that a handshake builds on. Its author has seen their result, even if it joined after them.
+    fn ancestors(&self, handshake: &Handshake, anchor: u64) -> BTreeSet<EntryId> {
+        let known: BTreeMap<_, _> = self.known.iter().map(|known| (known.entry, known)).collect();
+        let parent = |state: &StateId| {
+            known
+                .get(&EntryId::from(*state))
+                .filter(|of| of.is_commit && !of.is_canonical)
+                .map(|of| of.parent)
+        };
+        let line: BTreeSet<_> =
+            std::iter::successors(Some(handshake.parent), parent).take(MAX_KNOWN_HANDSHAKES).collect();
+        let is_ancestor = |entry: &EntryId, seq: u64| match known.get(entry) {
+            Some(of) if !of.is_commit && line.contains(&of.parent) => true,
+            Some(of) if !of.is_canonical => line.contains(&entry.as_state()),
+            _ => seq <= anchor,
+        };
+        let registers = handshake.acts().flat_map(Act::registers);
+        let writes = registers.flat_map(|register| self.roster().value(&register).writes);
+        writes.filter_map(|write| write.entry.filter(|entry| is_ancestor(entry, write.seq))).collect()
+    }
+
+    /// The cluster may demand the removal of a leaf whatever the roster says, and a winning branch has removed it already.
+    fn await_devices(&mut self, decision: &Decision, notices: &[Notice]) {
+        for notice in notices {
+            if let Notice::Refused { act, reason, .. } = notice
+                && !matches!(reason, Refusal::TooOld | Refusal::TooManyDevices)
+            {
+                self.awaited.extend(self.tree.devices.iter().filter(|device| act.removes(device)).cloned());
+            }
+        }
+        self.awaited.extend(decision.acts.iter().filter_map(|act| match act {
+            Act::Admit(device) => Some(device.clone()),
+            _ => None,
+        }));
+    }
+
+    /// Ends the membership of such people who neither have a leaf nor await one, because their devices are gone. The filter also gets the
+    /// sequence number of the last decision about the person.
+    fn drop_absent_members(&mut self, is_meant: impl Fn(&Person, u64) -> bool) {
+        let roster = &mut self.fold.roster;
+        let present: BTreeSet<_> =
+            self.tree.devices.iter().chain(&self.awaited).map(Device::person).collect();
+        let absent = roster.people().filter(|person| {
+            !present.contains(person)
+                && is_meant(person, roster.value(&Register::Member((*person).clone())).decided)
+        });
+        for person in absent.cloned().collect::<Vec<_>>() {
+            roster.replace(Register::Admin(person.clone()), 0, false);
+            roster.replace(Register::Member(person), 0, false);
+        }
+        roster.name_heir(0);
+    }
+
+    /// An admin who [stands in](Replica::roles_for) and uses the role keeps it. Otherwise a group whose admin cannot be added has none.
+    fn appoint_stand_in(&mut self, handshake: &Handshake) {
+        let Purpose::Decision { author, .. } = &handshake.purpose else { return };
+        let (roster, by) = (&mut self.fold.roster, Author::Device(author.clone()));
+        let is_admin = |device: &Device| roster.allows(&Register::Admin(device.person().clone()));
+        if holders(self.tree.roles.as_ref(), Role::Admin).contains(author.person())
+            && !self.tree.devices.iter().any(is_admin)
+            && handshake.acts().any(|act| matches!(roster.check_authority(&by, act), Err(Refusal::Lacks(_))))
+        {
+            roster.replace(Register::Admin(author.person().clone()), 0, true);
+        }
+    }
+}

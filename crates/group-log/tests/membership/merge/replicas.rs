@@ -1,0 +1,265 @@
+//! From commits to the repaired tree: what gateways and clients do with a [`Replica`], without cryptography.
+
+use std::collections::BTreeSet;
+
+use group_log::{
+    ClientId, EntryId, GroupId, StateId,
+    flags::Flags,
+    merge::{
+        Act, AuthorDevice, Device, Handshake, Outcome, Person, Purpose, Replica, Seen, SignedStatement,
+        Statement, Tree, split_authenticated_data,
+    },
+};
+
+/// Bob has the devices `bob/1` and `bob/2`, and so has Fay, who is outside. The ship is cut off from the start. At `contact` it reports and
+/// reads the log, and is cut off again. The result lists the devices other than `ann`, `dee` and `eve` after the last repair.
+const STORIES: &[(&str, &str)] = &[
+    ("ship dee -bob; ship dee +bob", "bob/1 bob/2"),
+    ("ship eve -bob; ship dee +bob", "bob/1 bob/2"),
+    ("ship bob/1 -bob/2; ship bob/1 leaves; ship dee +bob", "bob/1 bob/2"),
+    ("ship eve -bob/2; ship eve -bob/1; ship dee +bob", "bob/1 bob/2"),
+    ("ship eve -bob/2; ship dee +bob", "bob/1 bob/2"),
+    ("ship eve -bob; ship dee +bob; ship eve -bob", ""),
+    ("ship dee -bob; ship dee +bob; ship eve -bob/2", "bob/1"),
+    ("ship dee -bob/2; ship dee +bob; ship eve -bob/1", "bob/2"),
+    ("ship dee +fay; ship eve -fay/2", "bob/1 bob/2 fay/1"),
+    ("ship eve +fay; ship dee -eve; ship dee -fay; ship dee +eve", "bob/1 bob/2"),
+    ("ship eve -bob; ship dee +bob; shore ann -bob", ""),
+    ("ship dee -bob; ship dee +bob; shore ann -bob/2", "bob/1"),
+    ("ship eve -bob; ship dee +bob; shore bob/2 -bob/1; shore bob/2 leaves", ""),
+    ("ship dee +fay; shore ann +fay", "bob/1 bob/2 fay/1 fay/2"),
+    ("ship dee +fay; shore ann +fay; shore ann -fay/2", "bob/1 bob/2 fay/1"),
+    ("ship dee +fay; shore ann +fay; shore ann -fay", "bob/1 bob/2"),
+    ("ship dee -bob; shore ann -dee; shore ann +dee", ""),
+    ("ship dee +fay; contact; shore ann repairs; shore ann -fay/2", "bob/1 bob/2 fay/1"),
+    ("ship eve -bob; ship dee +bob; contact; shore ann repairs; shore ann -bob", ""),
+    ("ship eve -bob; ship dee +bob; contact; shore ann repairs; ship eve repairs", "bob/1 bob/2"),
+    ("ship eve -bob; ship dee +bob; contact; shore ann repairs; ship dee repairs; ship eve -bob", ""),
+    ("ship eve -bob; ship dee +bob; contact; shore ann repairs; ship dee repairs; ship eve -bob/2", "bob/1"),
+    (
+        "ship eve -bob; ship dee +bob; contact; ship dee repairs; ship bob/1 -bob/2; ship bob/1 leaves; shore ann repairs",
+        "",
+    ),
+    ("ship eve -bob; contact; ship eve repairs; ship dee +bob; shore ann repairs", "bob/1 bob/2"),
+    ("ship dee +fay; contact; ship dee repairs; shore ann repairs; shore ann -fay", "bob/1 bob/2"),
+    (
+        "ship dee +fay; contact; ship dee repairs; ship eve -fay; shore ann repairs; contact; ship dee repairs; ship dee +fay",
+        "bob/1 bob/2 fay/1 fay/2",
+    ),
+];
+
+fn device(name: &str) -> Device {
+    Device::with_key(ClientId::new(name.replace('/', ";device=")).unwrap(), name.as_bytes())
+}
+
+fn devices(name: &str) -> Vec<Device> {
+    match name {
+        "bob" | "fay" => [1, 2].map(|number| device(&format!("{name}/{number}"))).into(),
+        _ => vec![device(name)],
+    }
+}
+
+/// The beginning of a PrivateMessage.
+fn message(authenticated_data: &[u8]) -> Vec<u8> {
+    let length = (authenticated_data.len() as u32 | 1 << 31).to_be_bytes();
+    [&[0, 1, 0, 2, 0][..], &[0; 8], &[3], &length, authenticated_data].concat()
+}
+
+#[derive(Clone)]
+struct Side {
+    state: StateId,
+    tree: Tree,
+    /// The roster of the log as this side has read it.
+    log: Replica,
+    position: u64,
+    anchor: u64,
+    /// Each with the tree after it.
+    queue: Vec<(Handshake, Tree)>,
+}
+
+impl Side {
+    fn outlook(&self) -> Replica {
+        self.log.with_queue(
+            self.position,
+            self.queue.iter().map(|(handshake, _)| (handshake, self.anchor)),
+            None,
+        )
+    }
+
+    fn act(&mut self, id: u8, author: &str, step: &str) {
+        let (author, outlook, mut after) = (device(author), self.outlook(), self.tree.clone());
+        let (place, mut acts) = ((EntryId([id; 32]), self.state, self.anchor), BTreeSet::new());
+        match step.split_at(1) {
+            ("+", name) => {
+                let new: Vec<_> =
+                    devices(name).into_iter().filter(|new| !self.tree.devices.contains(new)).collect();
+                acts.extend(
+                    new.iter().flat_map(|new| [Act::Invite(new.person().clone()), Act::Admit(new.clone())]),
+                );
+                after.devices.extend(new);
+            }
+            ("-", name) => {
+                let gone = devices(name);
+                after.devices.retain(|device| !gone.contains(device));
+                let stays = after.people().contains(gone[0].person());
+                acts.insert(if stays {
+                    Act::Exclude(gone[0].clone())
+                } else {
+                    Act::Remove(gone[0].person().clone())
+                });
+            }
+            _ if step == "leaves" => {
+                self.queue.push((Handshake::leave(place, author, &self.tree), after));
+                return self.act(id + 100, "dee", "repairs");
+            }
+            _ if step == "repairs" => {
+                after = outlook.roster().repair(&self.tree, outlook.awaited().iter().cloned())
+            }
+            _ => assert_eq!(step, "rotates"),
+        }
+        let data = match acts.is_empty() {
+            true => Flags::default().encode_repair(if self.queue.is_empty() { self.position } else { 0 }),
+            false => SignedStatement { statement: outlook.statement(acts), signature: Default::default() }
+                .authenticated_data(&[]),
+        };
+        let handshake = Handshake::commit(place, (author.client(), &message(&data)), &self.tree, &after);
+        assert_eq!(Handshake::decode(&handshake.encode()).as_ref(), Ok(&handshake));
+        self.queue.push((handshake, after.clone()));
+        (self.state, self.tree) = (place.0.as_state(), after);
+    }
+
+    /// The log records a side's queue. It wins if it continues the log.
+    fn record(&mut self, queue: Vec<(Handshake, Tree)>, anchor: u64) {
+        let wins = anchor == self.anchor;
+        for (handshake, after) in queue {
+            self.position += 1;
+            let (seq, outcome) = match (wins, handshake.is_commit) {
+                (false, _) => (anchor, Outcome::Lost(AuthorDevice::Unknown)),
+                (true, false) => (self.anchor, Outcome::Proposed),
+                (true, true) => (std::mem::replace(&mut self.anchor, self.position), Outcome::Won(&after)),
+            };
+            self.log.record(self.position, seq, &handshake, outcome);
+            if wins && handshake.is_commit {
+                self.state = handshake.entry.as_state();
+            }
+            let stored = self.log.encode();
+            self.log = Replica::decode(&stored).unwrap();
+            assert_eq!(self.log.encode(), stored);
+        }
+        self.tree = self.log.tree().clone();
+    }
+
+    fn act_in_log(&mut self, id: u8, author: &str, step: &str) {
+        self.act(id, author, step);
+        let queue = std::mem::take(&mut self.queue);
+        self.record(queue, self.anchor);
+    }
+}
+
+fn play(story: &str, rotates: bool) -> Side {
+    let tree =
+        Tree { devices: ["ann", "dee", "eve", "bob"].into_iter().flat_map(devices).collect(), roles: None };
+    let log = Replica::new(1, tree.clone());
+    let mut shore = Side { state: StateId([0; 32]), tree, log, position: 1, anchor: 1, queue: Vec::new() };
+    let mut ship = shore.clone();
+    for (id, step) in (1..).zip(story.split("; ").chain(["contact", "shore ann repairs"])) {
+        match step.split(' ').collect::<Vec<_>>()[..] {
+            ["ship", author, step] => ship.act(id, author, step),
+            ["shore", author, step] => shore.act_in_log(id, author, step),
+            _ => {
+                if rotates {
+                    shore.act_in_log(id, "ann", "rotates");
+                }
+                shore.record(ship.queue, ship.anchor);
+                ship = shore.clone();
+            }
+        }
+    }
+    shore
+}
+
+#[test]
+fn each_story_ends_with_the_same_tree_whether_or_not_the_branch_loses() {
+    for ((story, expected), rotates) in STORIES.iter().flat_map(|story| [(story, false), (story, true)]) {
+        let end = play(story, rotates);
+        let expected: BTreeSet<_> =
+            ["ann", "dee", "eve"].into_iter().chain(expected.split_whitespace()).map(device).collect();
+        assert_eq!(BTreeSet::from_iter(end.tree.devices.clone()), expected, "{story}, rotates: {rotates}");
+        assert!(end.log.awaited().is_empty() && end.log.roster().missing(&end.tree).is_empty(), "{story}");
+    }
+}
+
+fn signed() -> SignedStatement {
+    let acts = [Act::Ban(Person::of(device("bob").client())), Act::Admit(device("fay/1"))].into();
+    let seen = Seen { position: 300, queued: [EntryId([7; 32])].into() };
+    SignedStatement { statement: Statement { acts, seen }, signature: vec![9; 64].into() }
+}
+
+#[test]
+fn a_statement_is_read_beside_other_fields_and_not_at_all_if_it_is_cut_off() {
+    let data = signed().authenticated_data(b"lists");
+    assert_eq!(SignedStatement::of(&message(&data)), Some(signed()));
+    assert_eq!(split_authenticated_data(&data).unwrap().1, b"lists");
+    assert!((0..data.len() - 5).all(|end| SignedStatement::of(&message(&data[..end])).is_none()));
+}
+
+#[test]
+fn a_signature_covers_the_group_the_state_and_the_author() {
+    let bytes = |group: &'static str, state, author| {
+        signed().statement.to_be_signed(
+            &GroupId::new(group).unwrap(),
+            &StateId([state; 32]),
+            device(author).client(),
+        )
+    };
+    let all = BTreeSet::from([
+        bytes("g", 1, "ann"),
+        bytes("h", 1, "ann"),
+        bytes("g", 2, "ann"),
+        bytes("g", 1, "dee"),
+    ]);
+    assert_eq!(all.len(), 4);
+}
+
+#[test]
+fn the_commit_of_an_older_client_decides_what_it_does_unless_it_is_flagged_as_a_repetition() {
+    let tree =
+        |names: &[&str]| Tree { devices: names.iter().flat_map(|name| devices(name)).collect(), roles: None };
+    let (before, after) = (tree(&["ann", "bob", "dee"]), tree(&["ann", "bob/1", "eve"]));
+    let read = |data: &[u8]| {
+        let place = (EntryId([1; 32]), StateId([0; 32]), 5);
+        Handshake::commit(place, (device("ann").client(), &message(data)), &before, &after)
+    };
+    let [dee, eve] = ["dee", "eve"].map(|name| device(name).person().clone());
+    let expected =
+        [Act::Invite(eve), Act::Admit(device("eve")), Act::Exclude(device("bob/2")), Act::Remove(dee)];
+    assert_eq!(Vec::from_iter(read(&[]).acts().cloned()), expected);
+    assert_eq!(read(&Flags::REPEATS_REMOVALS.encode()).purpose, Purpose::Repair { position: 0 });
+}
+
+#[test]
+fn a_lost_decision_of_a_revoked_device_counts_only_if_its_own_site_retired_it_afterwards() {
+    let tree = Tree { devices: ["ann", "bob/1", "dee"].map(device).into(), roles: None };
+    let removal = Act::Remove(device("dee").person().clone());
+    let statement =
+        Statement { acts: [removal.clone()].into(), seen: Seen { position: 1, queued: BTreeSet::new() } };
+    let counts = |author, state| {
+        let (mut log, lost) = (Replica::new(1, tree.clone()), statement.clone());
+        log.record(
+            2,
+            1,
+            &Handshake::stated(EntryId([1; 32]), StateId([0; 32]), device(author), lost),
+            Outcome::Lost(state),
+        );
+        log.holds(&removal)
+    };
+    use AuthorDevice::{Retired, RetiredAfterwards, Unknown};
+    assert_eq!(
+        [Unknown, RetiredAfterwards, Retired].map(|state| counts("bob/1", state)),
+        [true, true, false]
+    );
+    assert_eq!(
+        [Unknown, RetiredAfterwards, Retired].map(|state| counts("bob/2", state)),
+        [false, true, false]
+    );
+}

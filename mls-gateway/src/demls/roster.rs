@@ -1,0 +1,298 @@
+//! This gateway's replica of a group's roster (`group_log::merge`): the fold over its copy of the log, and then over its queue.
+//!
+//! The fold runs when the roster is needed. A group whose commits cannot be verified has no roster here.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use concordat_proto::log::v1 as pb;
+use group_log::{
+    Content, EntryId, EntryKind, Head, Record, StateId, View,
+    fork::{BranchEntry, ForkView, Recorded},
+    merge::{
+        AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Replica, SignedStatement, Tree,
+    },
+};
+
+use super::{
+    group::{Core, Group},
+    states::States,
+};
+use crate::{
+    limits::MEMBER_BYTES,
+    mls::Outline,
+    store::{GroupRows, StoreError},
+};
+
+/// A new replica starts this many epochs before the stable one, so that it can judge decisions that are reported late.
+const EPOCHS_BEFORE_STABLE: u64 = 64;
+/// Bounds the work of starting a replica while a site holds back the stable position.
+const EPOCHS_BEFORE_HEAD_MAX: u64 = 512;
+/// An unchanged roster is stored again after this many entries, so that they are not scanned at the next start.
+const CHECKPOINT_ENTRIES: u64 = 1024;
+
+/// Changes whenever the roster, the stamps or the owed removals may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HandshakeVersion {
+    log_seq: u64,
+    last_arrival: Option<u64>,
+}
+
+/// What is kept in memory between folds.
+#[derive(Default)]
+pub(super) struct RosterCache {
+    log: Option<Folded>,
+    provisional: Option<(HandshakeVersion, Option<Arc<Replica>>)>,
+    queued: BTreeMap<EntryId, Option<Handshake>>,
+}
+
+struct Folded {
+    seq: u64,
+    replica: Arc<Replica>,
+    /// The entry of the checkpoint, or `None` if the replica has changed since.
+    stored_at: Option<u64>,
+}
+
+impl RosterCache {
+    pub(super) fn bytes(&self) -> usize {
+        let registers = self.log.as_ref().map_or(0, |log| log.replica.roster().stored_registers());
+        let copies = if self.queued.is_empty() { 1 } else { 2 };
+        let acts: usize = self.queued.values().flatten().map(|handshake| handshake.acts().count()).sum();
+        2 * MEMBER_BYTES * (copies * registers + acts)
+    }
+}
+
+impl Folded {
+    fn edit(&mut self) -> &mut Replica {
+        self.stored_at = None;
+        Arc::make_mut(&mut self.replica)
+    }
+
+    fn take_checkpoint(&mut self) -> Option<(u64, Vec<u8>)> {
+        let is_due = self.stored_at.is_none_or(|at| at + CHECKPOINT_ENTRIES <= self.seq);
+        is_due.then(|| (*self.stored_at.insert(self.seq), self.replica.encode()))
+    }
+}
+
+impl Core {
+    pub(super) fn handshake_version(&self) -> HandshakeVersion {
+        let last_arrival = self.backlog.handshakes.keys().next_back().copied();
+        HandshakeVersion { log_seq: self.handshake_seq, last_arrival }
+    }
+}
+
+impl Group {
+    pub(crate) async fn handshake_version(&self) -> HandshakeVersion {
+        self.core.lock().await.handshake_version()
+    }
+
+    /// The roster after the log and the queue.
+    pub(crate) async fn roster(&self) -> Result<Option<Arc<Replica>>, StoreError> {
+        self.roster_in(&*self.core.lock().await).await
+    }
+
+    /// [`Group::roster`] for a caller that holds the lock.
+    pub(super) async fn roster_in(&self, core: &Core) -> Result<Option<Arc<Replica>>, StoreError> {
+        let (version, cached) = (core.handshake_version(), self.states.lock().roster.provisional.clone());
+        if let Some((_, roster)) = cached.filter(|(of, _)| *of == version) {
+            return Ok(roster);
+        }
+        let Some(head) = self.head()? else { return Ok(None) };
+        let mut queue = Vec::new();
+        for (id, entry) in core.backlog.handshakes.values().filter_map(|id| Some((*id, core.tree.get(id)?))) {
+            let fork = self.position(core, entry.parent)?.map(|(fork, _)| fork);
+            queue.push((id, entry.clone(), fork.map_or(Ok(0), |fork| seq_of_state(&self.rows, fork))?));
+        }
+        let fold = self.with_states(move |states| {
+            states.fold_log(&head)?;
+            let roster = states.fold_queue(&queue)?;
+            states.roster.provisional = Some((version, roster.clone()));
+            Ok::<_, StoreError>((roster, states.roster.log.as_mut().and_then(Folded::take_checkpoint)))
+        });
+        let (roster, checkpoint) = fold.await?;
+        if let Some((seq, encoded)) = checkpoint.filter(|_| !core.gone)
+            && let Err(error) = self.rows.put_roster(seq, &encoded)
+        {
+            tracing::debug!(%error, "cannot store a group's roster");
+        }
+        Ok(roster)
+    }
+}
+
+impl States {
+    fn tree(&mut self, state: &StateId) -> Result<Option<Tree>, StoreError> {
+        Ok(self.view(state, None)?.map(|view| {
+            let leaves = view.leaves.into_values();
+            let devices = leaves.filter_map(|leaf| Some(Device::with_key(leaf.client?, &leaf.key))).collect();
+            Tree { devices, roles: view.roles }
+        }))
+    }
+
+    fn fold_log(&mut self, head: &Head) -> Result<(), StoreError> {
+        let mut log = self.roster.log.take();
+        if self.rows.leaves(&head.state_id)?.is_none() {
+            return Ok(());
+        }
+        if log.is_none() {
+            let stored = self.rows.roster()?;
+            log =
+                stored.map(|(seq, replica)| Folded { seq, replica: Arc::new(replica), stored_at: Some(seq) });
+        }
+        let first = match &log {
+            Some(log) => log.seq + 1,
+            None => {
+                let epoch = self.rows.fork()?.stable_epoch.saturating_sub(EPOCHS_BEFORE_STABLE);
+                seq_of_epoch(&self.rows, epoch.max(head.epoch.saturating_sub(EPOCHS_BEFORE_HEAD_MAX)))?
+            }
+        };
+        for seq in first..=head.seq {
+            let Some(record) = self.rows.record(seq)? else { continue };
+            if let Some(folded) = &mut log
+                && self.fold_entry(folded, seq, &record)?
+            {
+                folded.seq = seq;
+            } else if log.take().is_some() || matches!(record.kind, EntryKind::Create | EntryKind::Commit) {
+                let replica = self.tree(&record.state_after)?.map(|tree| Arc::new(Replica::new(seq, tree)));
+                log = replica.map(|replica| Folded { seq, replica, stored_at: None });
+            }
+        }
+        self.roster.log = log;
+        Ok(())
+    }
+
+    /// Returns false if retention has deleted what the fold needs.
+    fn fold_entry(&mut self, folded: &mut Folded, seq: u64, record: &Record) -> Result<bool, StoreError> {
+        use EntryKind::{Commit, Late, Proposal, Side, Stable};
+        let forgets =
+            record.kind == Stable && folded.replica.roster().stored_registers() > MAX_OBSOLETE_REGISTERS;
+        if !forgets && !matches!(record.kind, Commit | Proposal | Side | Late) {
+            return Ok(true);
+        }
+        let Some(stored) = self.rows.entry(seq)? else { return Ok(forgets) };
+        for wire in stored.bodies {
+            let author = AuthorDevice::from_index(wire.facts.as_ref().map_or(0, |facts| facts.author_device));
+            let body = BranchEntry::try_from(wire).map_err(|error| StoreError::damaged("the log", error))?;
+            if body.content.kind() != EntryKind::Application
+                && let id = body.id()
+                && let Some(Recorded::Dead(dead)) = self.rows.recorded(&id)?
+                && let anchor = seq_of_epoch(&self.rows, dead.anchor_epoch)?
+                && let Some(handshake) = self.branch_handshake(id, &body, anchor, folded.replica.tree())?
+            {
+                folded.edit().record(seq, anchor, &handshake, Outcome::Lost(author));
+            }
+        }
+        let anchor = seq_of_epoch(&self.rows, record.epoch)?;
+        match (stored.entry.content.and_then(|content| content.content), &record.author) {
+            (Some(pb::content::Content::Stable(stable)), _) => folded.edit().forget(stable.position),
+            (Some(pb::content::Content::Commit(commit)), Some(author))
+                if !only_rotates_keys(&commit.message) =>
+            {
+                let ended = self.rows.commit_ending(record.epoch)?;
+                let Some((ended, after)) = ended.zip(self.tree(&record.state_after)?) else {
+                    return Ok(false);
+                };
+                let place = (record.state_after.into(), ended.parent, anchor);
+                let handshake =
+                    Handshake::commit(place, (author, &commit.message), folded.replica.tree(), &after);
+                folded.edit().record(seq, anchor, &handshake, Outcome::Won(&after));
+            }
+            (Some(content @ pb::content::Content::Proposal(_)), Some(author)) => {
+                let content = Content::try_from(pb::Content { content: Some(content) });
+                let content = content.map_err(|error| StoreError::damaged("the log", error))?;
+                let entry = BranchEntry {
+                    parent: record.state_id,
+                    author: author.clone(),
+                    content,
+                    facts: Default::default(),
+                };
+                if let Some(handshake) =
+                    self.branch_handshake(entry.id(), &entry, anchor, folded.replica.tree())?
+                {
+                    folded.edit().record(seq, anchor, &handshake, Outcome::Proposed);
+                }
+            }
+            _ => {}
+        }
+        Ok(true)
+    }
+
+    fn fold_queue(
+        &mut self,
+        queue: &[(EntryId, BranchEntry, u64)],
+    ) -> Result<Option<Arc<Replica>>, StoreError> {
+        let Some((seq, log)) = self.roster.log.as_ref().map(|log| (log.seq, Arc::clone(&log.replica))) else {
+            return Ok(None);
+        };
+        let mut queued = BTreeMap::new();
+        for (id, entry, anchor) in queue {
+            queued.insert(*id, self.branch_handshake(*id, entry, *anchor, log.tree())?);
+        }
+        let handshakes =
+            queue.iter().filter_map(|(id, _, anchor)| Some((queued.get(id)?.as_ref()?, *anchor)));
+        let roster = if queue.is_empty() { log } else { Arc::new(log.with_queue(seq, handshakes, None)) };
+        self.roster.queued = queued;
+        Ok(Some(roster))
+    }
+
+    /// `None` for a proposal other than to leave. `head` has the author's key if the entry's own state is gone.
+    fn branch_handshake(
+        &mut self,
+        id: EntryId,
+        entry: &BranchEntry,
+        anchor: u64,
+        head: &Tree,
+    ) -> Result<Option<Handshake>, StoreError> {
+        if let Some(known) = self.roster.queued.remove(&id) {
+            return Ok(known);
+        }
+        let (place, author) = ((id, entry.parent, anchor), &entry.author);
+        let message = match &entry.content {
+            Content::Commit(commit) => &commit.message,
+            Content::Proposal { message } if is_leave(message) => {
+                return Ok(match self.tree(&entry.parent)? {
+                    Some(tree) => {
+                        tree.device_of(author).map(|own| Handshake::leave(place, own.clone(), &tree))
+                    }
+                    None => head.device_of(author).zip(SignedStatement::of(message)).map(|(own, signed)| {
+                        Handshake::stated_leave(id, entry.parent, own.clone(), signed.statement)
+                    }),
+                });
+            }
+            _ => return Ok(None),
+        };
+        let link = Handshake::link(id, entry.parent);
+        // No gateway could verify a commit without an author.
+        if entry.facts.author.is_none() || only_rotates_keys(message) {
+            return Ok(Some(link));
+        }
+        if let Some((before, after)) = self.tree(&entry.parent)?.zip(self.tree(&id.as_state())?) {
+            return Ok(Some(Handshake::commit(place, (author, message), &before, &after)));
+        }
+        Ok(Some(match head.device_of(author).zip(SignedStatement::of(message)) {
+            Some((author, signed)) => Handshake::stated(id, entry.parent, author.clone(), signed.statement),
+            None => link,
+        }))
+    }
+}
+
+/// Whether a commit neither changes the tree's members or roles, nor states a decision.
+pub(super) fn only_rotates_keys(message: &[u8]) -> bool {
+    Outline::of(message).is_some_and(|outline| outline.only_rotates_keys)
+        && SignedStatement::of(message).is_none()
+}
+
+fn is_leave(message: &[u8]) -> bool {
+    Outline::of(message).is_some_and(|outline| outline.sender.is_some_and(|own| outline.removes == [own]))
+}
+
+/// The entry that has begun an epoch.
+fn seq_of_epoch(rows: &GroupRows, epoch: u64) -> Result<u64, StoreError> {
+    let commit = epoch.checked_sub(1).map(|before| rows.commit_ending(before)).transpose()?.flatten();
+    Ok(commit.map_or(1, |commit| commit.seq))
+}
+
+fn seq_of_state(rows: &GroupRows, state: StateId) -> Result<u64, StoreError> {
+    Ok(match rows.recorded(&state.into())? {
+        Some(Recorded::Canonical { seq, .. }) => seq,
+        _ => 0,
+    })
+}

@@ -1,0 +1,27 @@
+//! A checkpoint of a group's roster, which outlasts the entries that it was folded from.
+
+use group_log::{View, merge::Replica};
+
+use super::{GroupRows, STAMPS, StoreError, prefix};
+
+impl GroupRows {
+    /// Older gateways ignore a row with this key, and delete it with the group.
+    fn roster_key(&self) -> Vec<u8> {
+        [&prefix(STAMPS, &self.group)[..], b"roster"].concat()
+    }
+
+    /// The roster and the entry that it includes. One that does not belong to this copy of the log counts as missing.
+    pub(crate) fn roster(&self) -> Result<Option<(u64, Replica)>, StoreError> {
+        let Some(row) = self.store.get(&self.roster_key())? else { return Ok(None) };
+        let Some((seq, rest)) = row.split_first_chunk() else { return Ok(None) };
+        let seq = u64::from_be_bytes(*seq);
+        let encoded = self.record(seq)?.and_then(|record| rest.strip_prefix(&record.chain.0[..]));
+        Ok(encoded.and_then(|encoded| Replica::decode(encoded).ok()).map(|replica| (seq, replica)))
+    }
+
+    /// Needs no sync: after a crash the entries since the previous checkpoint are folded again.
+    pub(crate) fn put_roster(&self, seq: u64, encoded: &[u8]) -> Result<(), StoreError> {
+        let Some(record) = self.record(seq)? else { return Ok(()) };
+        self.store.put(&self.roster_key(), &[&seq.to_be_bytes()[..], &record.chain.0, encoded].concat())
+    }
+}

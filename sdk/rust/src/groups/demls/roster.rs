@@ -1,0 +1,314 @@
+//! This client's replica of the roster (`group_log::merge`): the fold over the log, and then over the handshakes that it has read on
+//! branches.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use group_log::{
+    ClientId, Content, EntryId, StateId, flags,
+    fork::BranchEntry,
+    merge::{
+        Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Replica, SignedStatement,
+        Statement, Tree,
+    },
+};
+use openmls::prelude::MlsGroup;
+use openmls_traits::crypto::OpenMlsCrypto;
+
+use super::work::BranchWork;
+use crate::{
+    error::Error,
+    groups::common::{device_of, devices, roles, seats},
+    limits::MAX_UNDECIDED_HANDSHAKES,
+    model::MemberId,
+    store::{InheritedRemoval, Status, rosters::Merged},
+};
+
+pub(super) fn tree_of(mls: &MlsGroup) -> Tree {
+    Tree { devices: devices(mls).map(|(_, device)| device).collect(), roles: roles::of(mls) }
+}
+
+/// Whether a commit neither changes members or roles, nor states anything.
+fn only_rotates_keys(message: &[u8], before: &Tree, after: &Tree) -> bool {
+    flags::authenticated_data(message).is_none_or(<[u8]>::is_empty) && before == after
+}
+
+impl BranchWork<'_> {
+    fn edit_roster(&mut self) -> Option<&mut Merged> {
+        self.has_roster_changed |= self.merged.is_some();
+        self.merged.as_mut()
+    }
+
+    pub(super) fn forget_roster(&mut self) {
+        self.has_roster_changed |= self.merged.take().is_some();
+    }
+
+    /// The roster of the log.
+    pub(super) fn decided_roster(&self) -> Option<&Replica> {
+        self.merged.as_ref().map(|merged| &*merged.log)
+    }
+
+    /// The roster after all handshakes that this client has read.
+    pub(super) fn outlook(&self) -> Result<Option<Arc<Replica>>, Error> {
+        let Some(Merged { log, undecided }) = &self.merged else { return Ok(None) };
+        let head = self.record.state_id();
+        let continues = |at: &StateId| *at != head && self.states.contains(&head) && self.descends(at, &head);
+        let end = self.fork.current().filter(continues).map(|at| self.look_at(&at, tree_of)).transpose()?;
+        if undecided.is_empty() && end.is_none() {
+            return Ok(Some(Arc::clone(log)));
+        }
+        let queue = undecided
+            .iter()
+            .map(|(handshake, anchor)| (handshake, self.anchor(&handshake.parent).max(*anchor)));
+        Ok(Some(Arc::new(log.with_queue(self.record.seq, queue, end.as_ref()))))
+    }
+
+    pub(super) fn undecided_handshakes(&self) -> impl Iterator<Item = &Handshake> {
+        self.merged.iter().flat_map(|merged| &merged.undecided).map(|(handshake, _)| handshake)
+    }
+
+    /// The sequence number of a state's newest canonical ancestor, or 0.
+    pub(super) fn anchor(&self, state: &StateId) -> u64 {
+        let mut verdicts = self.line(state).filter_map(|at| self.nodes.get(&at)?.verdict);
+        verdicts.find(|verdict| !verdict.dead).map_or(0, |verdict| verdict.seq)
+    }
+
+    /// Starts a roster if this client has none. A member on a branch only starts from the state of its Welcome.
+    pub(super) fn start_roster(&mut self) -> Result<(), Error> {
+        let Some(current) = self.fork.current().filter(|_| self.merged.is_none()) else { return Ok(()) };
+        let head = self.record.state_id();
+        let (seq, state) =
+            if self.states.contains(&head) { (self.anchor(&head), head) } else { (0, current) };
+        if self.record.status != Status::Joining
+            && let Some(tree) = self.look_if_held(&state, tree_of)?
+        {
+            self.restart_roster(seq, tree);
+        }
+        Ok(())
+    }
+
+    fn restart_roster(&mut self, seq: u64, tree: Tree) {
+        let removals = std::mem::take(&mut self.fork.inherited_removals);
+        let removed: BTreeSet<_> = removals.iter().map(|removal| &removal.member.0[..]).collect();
+        let (gone, kept): (Vec<_>, Vec<_>) =
+            tree.devices.iter().partition(|of| removed.contains(of.client().as_bytes()));
+        let staying: BTreeSet<_> = kept.into_iter().map(Device::person).collect();
+        let removal = |device: &Device| match staying.contains(device.person()) {
+            true => Act::Exclude(device.clone()),
+            false => Act::Remove(device.person().clone()),
+        };
+        let mut acts: Vec<_> = gone.into_iter().map(removal).collect();
+        for addition in std::mem::take(&mut self.fork.inherited_additions) {
+            let Some(device) = device_of(&addition.invitee.member, &addition.invitee.signature_key) else {
+                continue;
+            };
+            acts.extend((!addition.is_new_device).then(|| Act::Invite(device.person().clone())));
+            acts.push(Act::Admit(device));
+        }
+        let mut log = Replica::new(seq, tree);
+        acts.iter().for_each(|act| log.inherit(act));
+        let undecided = self.merged.take().map(|merged| merged.undecided).unwrap_or_default();
+        (self.merged, self.has_roster_changed) = (Some(Merged { log: Arc::new(log), undecided }), true);
+    }
+
+    /// The log has arrived at a held state by commits that this client could not read.
+    pub(super) fn rebase_roster(&mut self, state: &StateId, seq: u64) -> Result<(), Error> {
+        if let Some(tree) = self.look_if_held(state, tree_of)?
+            && self.decided_roster().is_none_or(|log| *log.tree() != tree)
+        {
+            self.restart_roster(seq, tree);
+        }
+        Ok(())
+    }
+
+    /// What the next roster takes over from this one.
+    pub(super) fn unrepaired_removals(&self) -> Result<Vec<InheritedRemoval>, Error> {
+        let Some(outlook) = self.outlook()? else { return Ok(self.fork.inherited_removals.clone()) };
+        let excluded = outlook.tree().devices.iter().filter(|device| outlook.excludes(device));
+        Ok(excluded.map(|device| InheritedRemoval { member: MemberId::from(device.client()) }).collect())
+    }
+
+    fn queue_handshake(&mut self, handshake: Handshake) {
+        let anchor = self.anchor(&handshake.parent);
+        let is_decided =
+            self.nodes.get(&handshake.entry.as_state()).is_some_and(|node| node.verdict.is_some());
+        let Some(Merged { undecided, .. }) = self.edit_roster().filter(|_| !is_decided) else { return };
+        let has_room = undecided.len() < MAX_UNDECIDED_HANDSHAKES;
+        match undecided.iter_mut().find(|(known, _)| known.entry == handshake.entry) {
+            Some(known) => *known = (handshake, anchor),
+            None => undecided.extend(has_room.then_some((handshake, anchor))),
+        }
+    }
+
+    fn is_queued(&self, id: &EntryId) -> bool {
+        self.undecided_handshakes().any(|handshake| handshake.entry == *id)
+    }
+
+    pub(super) fn take_handshake(&mut self, id: &EntryId) -> Option<(Handshake, u64)> {
+        let index = self.undecided_handshakes().position(|handshake| handshake.entry == *id)?;
+        Some(self.edit_roster()?.undecided.remove(index))
+    }
+
+    /// A commit outside the log leads from `before` to `after`.
+    pub(super) fn note_commit(
+        &mut self,
+        (id, parent): (EntryId, StateId),
+        (author, message): (&ClientId, &[u8]),
+        (before, after): (&Tree, &Tree),
+    ) {
+        let place = (id, parent, self.anchor(&parent));
+        self.queue_handshake(Handshake::commit(place, (author, message), before, after));
+    }
+
+    /// A member has proposed to leave the state `parent`.
+    pub(super) fn note_leave(&mut self, id: EntryId, parent: StateId, leaver: &[u8], tree: &Tree) {
+        if let Some(device) = tree.devices.iter().find(|device| device.client().as_bytes() == leaver) {
+            self.queue_handshake(Handshake::leave((id, parent, self.anchor(&parent)), device.clone(), tree));
+        }
+    }
+
+    /// A gateway has accepted a commit that this client may have made, or may be unable to process.
+    pub(super) fn note_accepted_commit(&mut self, id: EntryId, entry: &BranchEntry) -> Result<(), Error> {
+        if entry.is_commit()
+            && !self.is_queued(&id)
+            && let Some(handshake) = self.read_commit(id, entry)?
+        {
+            self.queue_handshake(handshake);
+        }
+        Ok(())
+    }
+
+    /// Without both of its states, only a statement that a member of the log has signed says what a commit decides.
+    fn read_commit(&self, id: EntryId, entry: &BranchEntry) -> Result<Option<Handshake>, Error> {
+        let (BranchEntry { parent, author, .. }, Content::Commit(commit)) = (entry, &entry.content) else {
+            return Ok(None);
+        };
+        if self.states.contains(&id.as_state())
+            && let Some(before) = self.look_if_held(parent, tree_of)?
+        {
+            let (place, after) = ((id, *parent, self.anchor(parent)), self.look_at(&id.as_state(), tree_of)?);
+            return Ok(Some(Handshake::commit(place, (author, &commit.message), &before, &after)));
+        }
+        let verified = self.verify_statement(entry, &commit.message)?;
+        Ok(verified.map(|(author, statement)| Handshake::stated(id, *parent, author, statement)))
+    }
+
+    /// A proposal to leave whose state this client does not hold.
+    fn read_leave(&self, id: EntryId, entry: &BranchEntry) -> Result<Option<Handshake>, Error> {
+        let Content::Proposal { message } = &entry.content else { return Ok(None) };
+        let verified = self.verify_statement(entry, message)?;
+        Ok(verified.map(|(author, statement)| Handshake::stated_leave(id, entry.parent, author, statement)))
+    }
+
+    fn verify_statement(
+        &self,
+        BranchEntry { parent, author, .. }: &BranchEntry,
+        message: &[u8],
+    ) -> Result<Option<(Device, Statement)>, Error> {
+        // A handshake that fails in a held state is invalid.
+        let signed = SignedStatement::of(message).filter(|_| !self.states.contains(parent));
+        let Some(SignedStatement { statement, signature }) = signed else { return Ok(None) };
+        let content = statement.to_be_signed(&self.group, parent, author);
+        let signer = self.look_if_held(&self.record.state_id(), |head| {
+            let scheme = head.ciphersuite().signature_algorithm();
+            let mut keys = seats(head, author.as_bytes()).into_iter().map(|seat| seat.signature_key);
+            keys.find(|key| self.crypto.verify_signature(scheme, &content, key, &signature).is_ok())
+        })?;
+        Ok(signer.flatten().map(|key| (Device::with_key(author.clone(), &key), statement)))
+    }
+
+    fn fold(
+        &mut self,
+        (seq, anchor): (u64, u64),
+        handshake: &Handshake,
+        outcome: Outcome<'_>,
+        me: &ClientId,
+    ) {
+        let Some(Merged { log, .. }) = self.edit_roster() else { return };
+        let notices = Arc::make_mut(log).record(seq, anchor, handshake, outcome);
+        self.conclude_changes(handshake, &notices, me);
+    }
+
+    /// Folds the commit at entry `seq`, which leads from the head to the held `state`.
+    pub(super) fn fold_won(
+        &mut self,
+        seq: u64,
+        state: StateId,
+        (author, message): (&ClientId, &[u8]),
+        me: &ClientId,
+    ) -> Result<(), Error> {
+        let head = self.record.state_id();
+        self.take_handshake(&state.into());
+        if !self.states.contains(&head) || self.merged.is_none() {
+            return self.rebase_roster(&state, seq);
+        }
+        let (after, anchor) = (self.look_at(&state, tree_of)?, self.anchor(&head));
+        let before = self.decided_roster().map(Replica::tree);
+        if let Some(before) = before.filter(|before| !only_rotates_keys(message, before, &after)) {
+            let handshake =
+                Handshake::commit((state.into(), head, anchor), (author, message), before, &after);
+            self.fold((seq, anchor), &handshake, Outcome::Won(&after), me);
+        }
+        Ok(())
+    }
+
+    /// Folds the proposal at entry `seq`, if it is one to leave.
+    pub(super) fn fold_proposed(&mut self, seq: u64, id: &EntryId, me: &ClientId) {
+        if let Some((handshake, anchor)) = self.take_handshake(id) {
+            self.fold((seq, self.anchor(&handshake.parent).max(anchor)), &handshake, Outcome::Proposed, me);
+        }
+    }
+
+    /// Folds an entry that the mark at `seq` lists.
+    pub(super) fn fold_lost(
+        &mut self,
+        seq: u64,
+        (id, body): (EntryId, Option<&BranchEntry>),
+        author: AuthorDevice,
+        me: &ClientId,
+    ) -> Result<(), Error> {
+        let (handshake, anchor) = match (self.take_handshake(&id), self.nodes.get(&id.as_state())) {
+            (Some(queued), _) => queued,
+            (None, Some(node)) => {
+                let read = body.map(|body| self.read_commit(id, body)).transpose()?.flatten();
+                (read.unwrap_or(Handshake::link(id, node.parent)), 0)
+            }
+            (None, None) => match body.map(|body| self.read_leave(id, body)).transpose()?.flatten() {
+                Some(leave) => (leave, 0),
+                None => return Ok(()),
+            },
+        };
+        self.note_invited_twice(&handshake, me);
+        self.fold((seq, self.anchor(&handshake.parent).max(anchor)), &handshake, Outcome::Lost(author), me);
+        Ok(())
+    }
+
+    /// Folds a `Stable` mark, after the states before it are deleted. An evicted gateway may never report their handshakes.
+    pub(super) fn fold_stable(&mut self, position: u64) {
+        let Some(log) = self.decided_roster() else { return };
+        let has_lapsed = |handshake: &&Handshake| {
+            !self
+                .line(&handshake.parent)
+                .chain([handshake.entry.as_state()])
+                .any(|at| self.states.contains(&at))
+                && !handshake.acts().any(|act| log.tree().devices.iter().any(|device| act.removes(device)))
+        };
+        let lapsed: BTreeSet<_> = self.undecided_handshakes().filter(has_lapsed).map(|of| of.entry).collect();
+        if (!lapsed.is_empty() || log.roster().stored_registers() > MAX_OBSOLETE_REGISTERS)
+            && let Some(Merged { log, undecided }) = self.edit_roster()
+        {
+            Arc::make_mut(log).forget(position);
+            undecided.retain(|(handshake, _)| !lapsed.contains(&handshake.entry));
+        }
+    }
+
+    /// These devices cannot be added any more.
+    pub(crate) fn give_up(&mut self, gone: &[MemberId], me: &ClientId) {
+        if gone.is_empty() {
+            return;
+        }
+        self.note_not_added(gone, me);
+        if let Some(Merged { log, .. }) = self.edit_roster() {
+            Arc::make_mut(log).give_up(|client| gone.contains(&client.into()));
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! What the roster has made of this person's changes. An app is told of each one that does not count.
+
+use std::collections::BTreeSet;
+
+use group_log::{
+    ClientId, StateId,
+    merge::{self, Act, Handshake, Person, Purpose, Refusal, Replica},
+    roles::Role,
+};
+
+use super::work::BranchWork;
+use crate::{
+    error::Error,
+    groups::common::roles,
+    intents::{Action, StoredIntent, Target},
+    model::{MemberId, RoleChange},
+    store::Notice,
+};
+
+fn action_of(act: &Act, log: &Replica) -> Action {
+    let id = |person: &Person| MemberId(person.as_bytes().to_vec());
+    let assign = |person, role: Role| Action::Roles(RoleChange::Assign(id(person), role as u8));
+    match act {
+        Act::Grant(_) | Act::Withhold(_) => Action::Roles(RoleChange::MemberRights(
+            log.roster().roles().map_or(0, |roles| roles.member_rights.0),
+        )),
+        Act::Invite(person) => Action::invite(Target::Person(id(person)), false),
+        Act::Admit(device) => Action::invite(Target::Device(device.client().into()), false),
+        Act::Promote(person) => assign(person, Role::Admin),
+        Act::Demote(person) | Act::Unban(person) => assign(person, Role::Member),
+        Act::Ban(person) => assign(person, Role::Banned),
+        Act::Exclude(device) => Action::Remove(Target::Device(device.client().into())),
+        Act::Remove(person) => Action::Remove(Target::Person(id(person))),
+    }
+}
+
+fn is_in_force(action: &Action, log: &Replica) -> bool {
+    match action {
+        Action::Invite(invite) => {
+            Person::named(&invite.target.id().0).is_some_and(|person| log.holds(&Act::Invite(person)))
+        }
+        Action::Roles(change) => log.roster().roles().is_some_and(|held| {
+            *held == roles::changed(Some(held.clone()), std::slice::from_ref(change), &[])
+        }),
+        _ => true,
+    }
+}
+
+impl BranchWork<'_> {
+    /// The roster has folded a handshake, with these notices. They may concern earlier ones.
+    pub(super) fn conclude_changes(
+        &mut self,
+        handshake: &Handshake,
+        notices: &[merge::Notice],
+        me: &ClientId,
+    ) {
+        let Some(log) = self.decided_roster() else { return };
+        let state = handshake.entry.as_state();
+        let is_here = |row: &StoredIntent| row.provisional_in() == Some(state);
+        if notices
+            .iter()
+            .any(|notice| matches!(notice, merge::Notice::Refused { reason: Refusal::TooOld, .. }))
+        {
+            // This client has joined since. Deciding a removal again overrides nothing, and other members carry out the rest.
+            return self.intents.repeat(|row| is_here(row) && row.action.removes().is_some());
+        }
+        let (own, mut failed, mut withdrawn, mut invitees) =
+            (Person::of(me), Vec::new(), Vec::new(), BTreeSet::new());
+        for notice in notices {
+            let (entry, act, refusal) = match notice {
+                merge::Notice::Refused { entry, act, reason } => (entry, act, Some(*reason)),
+                merge::Notice::Overridden { entry: Some(entry), act } => (entry, act, None),
+                _ => continue,
+            };
+            match (act, refusal) {
+                _ if log.author_of(entry) != Some(&own) => {}
+                (Act::Admit(device), _) if invitees.contains(device.person()) => {}
+                (Act::Admit(device), None) => withdrawn.push(device.client().as_bytes().to_vec()),
+                (Act::Invite(person), None) => withdrawn.push(person.as_bytes().to_vec()),
+                (act, _) => failed.push((action_of(act, log), refusal)),
+            }
+            invitees.extend(if let Act::Invite(person) = act { Some(person) } else { None });
+        }
+        failed.dedup_by(|one, other| one.0 == other.0);
+        // A call that found its change made by another member's commit shares that commit's fate.
+        let is_reported = !failed.is_empty() || !withdrawn.is_empty();
+        let is_lost = |row: &StoredIntent| is_here(row) && !is_reported && !is_in_force(&row.action, log);
+        let (lost, call) =
+            (self.intents.keys(is_lost), self.intents.keys(is_here).first().map(|(id, _)| *id));
+        let overridden = || {
+            Error::Invalid("a change on the other side of a partition has overridden it: make it again if it is still wanted".into())
+        };
+        if !failed.is_empty() {
+            let id = call.unwrap_or_else(|| self.next_call());
+            failed.into_iter().for_each(|(action, refusal)| {
+                self.intents.report(id, action, refusal.map_or_else(overridden, roles::refused))
+            });
+        }
+        self.intents.fail(&lost, overridden());
+        self.intents.confirm_branch(state);
+        self.notices.extend(withdrawn.into_iter().map(|member| Notice::InvitationWithdrawn { member }));
+    }
+
+    /// Ends the changes whose commits a `Stable` mark has made this client forget, without a verdict of its roster.
+    pub(super) fn conclude_forgotten_changes(&mut self) {
+        let states = self.intents.rows().iter().filter_map(StoredIntent::provisional_in);
+        let forgotten: BTreeSet<StateId> = states.filter(|state| !self.nodes.contains_key(state)).collect();
+        let Some(log) = self.decided_roster().filter(|_| !forgotten.is_empty()) else { return };
+        let is_forgotten =
+            |row: &StoredIntent| row.provisional_in().is_some_and(|state| forgotten.contains(&state));
+        let lost = self.intents.keys(|row| is_forgotten(row) && !is_in_force(&row.action, log));
+        self.intents.fail(&lost, roles::refused(Refusal::TooOld));
+        self.intents.repeat(|row| is_forgotten(row) && row.action.removes().is_some());
+        forgotten.into_iter().for_each(|state| self.intents.confirm_branch(state));
+    }
+
+    /// Must be called before the lost handshake is folded.
+    pub(super) fn note_invited_twice(&mut self, lost: &Handshake, me: &ClientId) {
+        let is_own = matches!(&lost.purpose, Purpose::Decision { author, .. } if author.client() == me);
+        let Some(log) = self.decided_roster().filter(|_| is_own) else { return };
+        let twice = log
+            .tree()
+            .devices
+            .iter()
+            .filter(|of| lost.added.contains(of) && log.inviter_of(of.person()).is_some());
+        let twice: Vec<_> = twice
+            .map(|device| Notice::InvitedTwice { member: device.client().as_bytes().to_vec() })
+            .collect();
+        self.notices.extend(twice);
+    }
+
+    /// Tells an inviter of the people who stay out, because these devices cannot be added any more.
+    pub(super) fn note_not_added(&mut self, gone: &[MemberId], me: &ClientId) {
+        let Some(log) = self.decided_roster() else { return };
+        let others = log.awaited().iter().filter(|device| !gone.contains(&device.client().into()));
+        let present: BTreeSet<_> =
+            log.tree().devices.iter().chain(others).map(|device| device.person()).collect();
+        let is_out =
+            |person: Person| !present.contains(&person) && log.inviter_of(&person) == Some(&Person::of(me));
+        let out: Vec<_> = gone.iter().filter(|id| Person::named(&id.0).is_some_and(is_out)).collect();
+        self.notices.extend(out.into_iter().map(|id| Notice::InvitationWithdrawn { member: id.0.clone() }));
+    }
+}
