@@ -172,6 +172,23 @@ async fn a_state_of_version_16_opens_with_the_backlog_of_a_member_who_is_leaving
 }
 
 #[tokio::test]
+async fn a_state_of_version_18_opens_with_the_decisions_of_an_unreported_branch() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("../store/samples/version-18.state")).unwrap();
+    let app = offline(Store::open(&path).unwrap(), "dee");
+    let group = app.groups().unwrap().remove(0);
+    let AnyGroupId::Logged(id) = &group.id else { panic!("a DeMLS group") };
+    let merged = app.client().with_store(|store| crate::store::rosters::read(store.db(), id)).unwrap().unwrap();
+    let queue = merged.undecided.iter().map(|(handshake, anchor)| (handshake, *anchor));
+    let people = |of: &group_log::merge::Replica| {
+        Vec::from_iter(of.roster().people().map(|person| String::from_utf8(person.as_bytes().to_vec()).unwrap()))
+    };
+    assert_eq!(people(&merged.log), ["ann", "cid", "dee", "bob"]);
+    assert_eq!(people(&merged.log.with_queue(u64::MAX - 1, queue, None)), ["ann", "cid", "dee", "zoe"]);
+}
+
+#[tokio::test]
 async fn deleting_a_post_that_waits_to_be_encrypted_again_cancels_its_upload_and_keeps_its_item() {
     use crate::store::outbox;
 
