@@ -481,6 +481,10 @@ impl World {
                 device,
                 before.since(&client.person()).unwrap_or((self.group.epoch, index)),
             );
+            // Only a gateway without the directory accepts such an invitation.
+            if before.blocks(client, &handshake.author) && before.since(&client.person()).is_none() {
+                self.out.insert(self.serials);
+            }
         }
         for Proposal { by, act } in &effect.proposals {
             if let Act::SetExtensions(new) = act {

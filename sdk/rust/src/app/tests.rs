@@ -179,10 +179,13 @@ async fn a_state_of_version_18_opens_with_the_decisions_of_an_unreported_branch(
     let app = offline(Store::open(&path).unwrap(), "dee");
     let group = app.groups().unwrap().remove(0);
     let AnyGroupId::Logged(id) = &group.id else { panic!("a DeMLS group") };
-    let merged = app.client().with_store(|store| crate::store::rosters::read(store.db(), id)).unwrap().unwrap();
+    let merged =
+        app.client().with_store(|store| crate::store::rosters::read(store.db(), id)).unwrap().unwrap();
     let queue = merged.undecided.iter().map(|(handshake, anchor)| (handshake, *anchor));
     let people = |of: &group_log::merge::Replica| {
-        Vec::from_iter(of.roster().people().map(|person| String::from_utf8(person.as_bytes().to_vec()).unwrap()))
+        Vec::from_iter(
+            of.roster().people().map(|person| String::from_utf8(person.as_bytes().to_vec()).unwrap()),
+        )
     };
     assert_eq!(people(&merged.log), ["ann", "cid", "dee", "bob"]);
     assert_eq!(people(&merged.log.with_queue(u64::MAX - 1, queue, None)), ["ann", "cid", "dee", "zoe"]);

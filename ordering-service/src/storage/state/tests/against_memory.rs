@@ -125,6 +125,10 @@ impl Pair {
             let winner = superseded.winner.take().expect("a winner");
             assert!(self.memory.items(winner.seq).next().is_some());
         }
+        if let Answer::GatewayNoted(noted) = &mut got {
+            // Only a command that changes the group reports the number.
+            assert!([0, self.memory.state().gateways.len()].contains(&(std::mem::take(&mut noted.gateways) as usize)));
+        }
         assert_eq!(got, expected, "{command:?}");
     }
 
