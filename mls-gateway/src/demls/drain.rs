@@ -3,13 +3,14 @@
 //! A site reports its handshakes apart from that, and at once. So a removal does not wait behind a month of messages, and the cluster decides
 //! about a branch before its messages come.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use concordat_proto::{
     convert::GroupCommand,
     ordering::v1::{self as wire, command},
 };
 use group_log::{
+    EntryKind,
     fork::{BranchEntry, Command, Mode, Report, ReportPart},
     limits::MAX_REPORT_BYTES,
 };
@@ -264,9 +265,17 @@ impl Lane<'_> {
         entries: Vec<BranchEntry>,
         complete: bool,
     ) -> Result<Vec<wire::Command>, GatewayError> {
-        let mut judged = Vec::new();
+        let (mut judged, mut devices) = (Vec::new(), BTreeMap::new());
         for entry in entries {
-            let facts = self.group.reported_facts(self.directory, &entry).await?;
+            let mut facts = self.group.reported_facts(self.directory, &entry).await?;
+            let sender = (entry.content.kind() == EntryKind::Application)
+                .then(|| (entry.author.clone(), entry.parent));
+            let device = match devices.get(&sender).filter(|_| sender.is_some()) {
+                Some(device) => *device,
+                None => self.group.author_device(self.directory, &entry).await?,
+            };
+            devices.insert(sender, device);
+            facts.author_device = device as i32;
             judged.push((entry, facts));
         }
         let header = self.command(Vec::new(), true).encoded_len() + FRAMING_BYTES;

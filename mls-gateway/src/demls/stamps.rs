@@ -10,8 +10,8 @@ use group_log::{
     ClientId, Content, EntryKind, StateId, View,
     fork::{BranchEntry, ForkView, LeafId, Recorded},
     membership::{
-        Accounts, Change, Denial, Doors, Due, Effect, Event, Evidence, Handshake, Leaf, LostRemovals, Mark,
-        NoAccounts, Origin, Recipient, Route, Stamp, State, Stay, Tree, due_leaves,
+        Accounts, Change, Denial, Doors, Due, Effect, Event, Evidence, Handshake, Leaf, Life, LostRemovals,
+        Mark, NoAccounts, Origin, Recipient, Route, Stamp, State, Stay, Tree, due_leaves,
     },
     merge::{AuthorDevice, Device, Register, Replica},
 };
@@ -125,8 +125,7 @@ impl Group {
         directory: Option<&Directory>,
         entry: &BranchEntry,
     ) -> Result<pb::CommitFacts, GatewayError> {
-        let author_device = self.author_device(directory, entry).await? as i32;
-        let mut facts = pb::CommitFacts { author_device, ..Default::default() };
+        let mut facts = pb::CommitFacts::default();
         let only_renews_keys =
             entry.facts.author.is_some() && entry.facts.adds.is_empty() && entry.facts.removes.is_empty();
         let is_needed = directory.is_some() || !entry.facts.removes.is_empty();
@@ -175,32 +174,39 @@ impl Group {
         Ok(facts)
     }
 
-    /// What the directory says about the device that has made a commit. It decides whether the commit's decisions count if it loses.
-    async fn author_device(
+    /// What the directory says about the device that has made an entry. That decides whether a commit's decisions count if it loses, and
+    /// whether a post counts behind its author's removal.
+    pub(super) async fn author_device(
         self: &Arc<Self>,
         directory: Option<&Directory>,
         entry: &BranchEntry,
     ) -> Result<AuthorDevice, GatewayError> {
-        let (Some(directory), Content::Commit(commit)) = (directory, &entry.content) else {
-            return Ok(AuthorDevice::Unknown);
+        let is_in_doubt = |directory: &&Directory| {
+            directory.locally(|accounts| accounts.life(&entry.author, 0) != Life::Current)
         };
-        let signer = Outline::of(&commit.message).and_then(|outline| outline.sender);
-        if signer.is_none() || entry.facts.author.is_none() || only_rotates_keys(&commit.message) {
-            return Ok(AuthorDevice::Unknown);
-        }
+        let Some(directory) = directory.filter(is_in_doubt) else { return Ok(AuthorDevice::Unknown) };
+        let (signer, reach) = match &entry.content {
+            Content::Commit(commit)
+                if entry.facts.author.is_some() && !only_rotates_keys(&commit.message) =>
+            {
+                (Outline::of(&commit.message).and_then(|outline| outline.sender), Reach::Ask)
+            }
+            Content::Application { .. } => (None, Reach::Offline),
+            _ => return Ok(AuthorDevice::Unknown),
+        };
         let mut state = self.membership_for(Route::Recorded, &entry.parent, signer).await?;
         let Tree::Known(leaves) = &mut state.tree else { return Ok(AuthorDevice::Unknown) };
+        leaves.retain(|_, leaf| leaf.client.as_ref() == Some(&entry.author));
         for leaf in leaves.values_mut() {
             leaf.is_owed = false;
             leaf.stamp.iter_mut().for_each(|stamp| stamp.mark = None);
         }
-        let due = directory.run(Reach::Ask, |accounts| due_leaves(&state, accounts)).await?;
-        Ok(match due.values().any(|due| matches!(due, Due::Retired | Due::Erased)) {
-            false => AuthorDevice::Unknown,
-            true if directory.copy().is_some_and(|site| site.has_retired(&entry.author)) => {
-                AuthorDevice::RetiredAfterwards
-            }
-            true => AuthorDevice::Retired,
+        let due = directory.run(reach, |accounts| due_leaves(&state, accounts)).await?;
+        let is_retired = due.values().any(|due| matches!(due, Due::Retired | Due::Erased));
+        Ok(match directory.copy().and_then(|site| site.retirement(&entry.author)) {
+            _ if !is_retired => AuthorDevice::Unknown,
+            Some(has_signed_out) if has_signed_out || entry.is_commit() => AuthorDevice::RetiredAfterwards,
+            _ => AuthorDevice::Retired,
         })
     }
 

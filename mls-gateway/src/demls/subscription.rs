@@ -269,7 +269,9 @@ pub(crate) fn event(placed: PlacedEntry) -> BranchEvent {
 /// An entry of the log for a client, with what a client cannot tell from a mark's ids.
 pub(crate) fn for_client(group: &Group, stored: StoredEntry) -> Result<pb::Entry, GatewayError> {
     let StoredEntry { mut entry, bodies } = stored;
-    (entry.facts, entry.attachments) = (None, None);
+    let author_device = entry.facts.as_ref().map_or(0, |facts| facts.author_device);
+    entry.facts = (author_device != 0).then(|| pb::CommitFacts { author_device, ..Default::default() });
+    entry.attachments = None;
     match entry.content.as_mut().and_then(|content| content.content.as_mut()) {
         Some(Content::Side(side)) => {
             side.author_devices = author_devices(&side.ids, bodies);

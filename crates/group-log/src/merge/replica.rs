@@ -52,7 +52,7 @@ pub enum Outcome<'a> {
     Lost(AuthorDevice),
 }
 
-/// What the gateway that reported a commit says about its author's device.
+/// What the gateway that reported an entry says about its author's device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AuthorDevice {
     /// Nothing. The commit counts if the device has a leaf or awaits one.

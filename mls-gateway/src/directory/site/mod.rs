@@ -69,8 +69,8 @@ struct State {
     /// Rises with every change of a person.
     version: u64,
     requests: watch::Requests,
-    /// The devices that were signed out or revoked here since the start, the newest last. Their commits may be reported after that change.
-    retired: VecDeque<ClientId>,
+    /// The devices that were signed out or revoked here since the start, the newest last. Their entries may be reported after that change.
+    retired: VecDeque<(ClientId, bool)>,
 }
 
 struct Known {
@@ -151,9 +151,14 @@ impl SiteDirectory {
         !self.away.is_zero()
     }
 
-    /// Whether this site has signed out or revoked a device.
-    pub(crate) fn has_retired(&self, client: &ClientId) -> bool {
-        self.state.lock().retired.contains(client)
+    /// If this site has revoked a device: whether the device has signed out by itself.
+    pub(crate) fn retirement(&self, client: &ClientId) -> Option<bool> {
+        self.state
+            .lock()
+            .retired
+            .iter()
+            .find(|(other, _)| other == client)
+            .map(|(_, has_signed_out)| *has_signed_out)
     }
 
     pub(super) fn is_usable(&self) -> bool {
@@ -191,9 +196,9 @@ impl SiteDirectory {
         let until =
             if has_changes { u64::MAX } else { person.entry.as_ref().map_or(0, |entry| entry.restriction) };
         let before = state.people.remove(&id);
-        for client in person.revoked_devices() {
-            state.retired.retain(|other| other != client);
-            state.retired.push_back(client.clone());
+        for (client, has_signed_out) in person.revoked_devices() {
+            state.retired.retain(|(other, _)| other != client);
+            state.retired.push_back((client.clone(), has_signed_out));
         }
         state.retired.drain(..state.retired.len().saturating_sub(MAX_SITE_RESIDENTS));
         let restriction = (until > self.restrictions.last())

@@ -152,9 +152,12 @@ impl Person {
         devices.collect()
     }
 
-    pub(super) fn revoked_devices(&self) -> impl Iterator<Item = &ClientId> {
+    /// The devices that pending changes revoke, and whether each has signed out by itself.
+    pub(super) fn revoked_devices(&self) -> impl Iterator<Item = (&ClientId, bool)> {
         self.changes().filter_map(|(_, offline)| match &offline.change {
-            account::OfflineChange::Revoke { client, .. } => Some(client),
+            account::OfflineChange::Revoke { client, key } => {
+                Some((client, offline.by.as_ref().is_some_and(|by| by.client == *client && by.key == *key)))
+            }
             _ => None,
         })
     }

@@ -103,7 +103,7 @@ pub(crate) fn note_departures(
     if members.is_empty() {
         return Ok(());
     }
-    let mut insert = db.prepare_cached("INSERT OR REPLACE INTO departures VALUES (?1, ?2, ?3)")?;
+    let mut insert = db.prepare_cached("INSERT OR REPLACE INTO departures VALUES (?1, ?2, ?3, 0)")?;
     members
         .iter()
         .try_for_each(|member| insert.execute(params![group.as_bytes(), member, clamp(epoch)]).map(drop))?;
@@ -112,6 +112,25 @@ pub(crate) fn note_departures(
     )?;
     trim.execute(params![group.as_bytes(), MAX_DEPARTURES])?;
     Ok(())
+}
+
+/// Sets whether the posts of a removed device count behind its removal.
+pub(crate) fn spare_posts(
+    db: &Connection,
+    group: &GroupId,
+    member: &[u8],
+    spares: bool,
+) -> Result<(), StoreError> {
+    let mut update =
+        db.prepare_cached("UPDATE departures SET spares_posts = ?3 WHERE group_id = ?1 AND member = ?2")?;
+    update.execute(params![group.as_bytes(), member, spares])?;
+    Ok(())
+}
+
+pub(crate) fn are_posts_spared(db: &Connection, group: &GroupId, member: &[u8]) -> Result<bool, StoreError> {
+    let mut query =
+        db.prepare_cached("SELECT 1 FROM departures WHERE group_id = ?1 AND member = ?2 AND spares_posts")?;
+    Ok(query.exists(params![group.as_bytes(), member])?)
 }
 
 /// The first epoch without a device, when the log last removed it.

@@ -298,15 +298,34 @@ pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[NewMessage]) -
     Ok(())
 }
 
+/// An SQL condition: the row `m` is a post, and its sender's removal has spared those.
+const IS_SPARED: &str = "(m.kind <= 1 AND EXISTS (SELECT 1 FROM departures WHERE group_id = m.group_id AND member = m.sender AND spares_posts))";
+
+pub(crate) fn kind(db: &Connection, group: &GroupId, number: u64) -> Result<Kind, StoreError> {
+    let mut query = db.prepare_cached("SELECT kind FROM messages WHERE group_id = ?1 AND seq = ?2")?;
+    Ok(Kind::from_number(
+        query.query_row(params![group.as_bytes(), timeline::clamp(number)], |row| row.get(0))?,
+    ))
+}
+
 /// This device's messages at a position that still count, unless a removal has listed them: their numbers, and the outbox items that would send them again.
 pub(crate) fn own_at(
     db: &Connection,
     group: &GroupId,
     rank: Rank,
 ) -> Result<(Vec<i64>, Vec<OutboxItem>), StoreError> {
+    own_except(db, group, rank, "FALSE")
+}
+
+fn own_except(
+    db: &Connection,
+    group: &GroupId,
+    rank: Rank,
+    condition: &str,
+) -> Result<(Vec<i64>, Vec<OutboxItem>), StoreError> {
     let mut query = db.prepare_cached(&format!(
         "SELECT seq, item, body, kind != 0, is_quiet FROM messages AS m INDEXED BY messages_by_position
-         WHERE group_id = ?1 AND position = ?2 AND item IS NOT NULL AND erased = 0 AND NOT is_void AND NOT {}",
+         WHERE group_id = ?1 AND position = ?2 AND item IS NOT NULL AND erased = 0 AND NOT is_void AND NOT {} AND NOT {condition}",
         backlogs::is_listed()
     ))?;
     let own = query.query_map(params![group.as_bytes(), rank.0], |row| {
@@ -319,18 +338,18 @@ pub(crate) fn own_at(
 
 /// This device's membership has ended, so the log never decides about the provisional messages here. Those of others stay where they are,
 /// behind entry `log_seq`. Own ones would come behind the removal, and are returned as failed. Those of a device that the log has removed
-/// since their epoch are void. Messages that a removal has listed count in both cases.
+/// since their epoch are void. Messages that a removal has listed or spared count in both cases.
 pub(crate) fn end_provisional(
     db: &Connection,
     group: &GroupId,
     log_seq: u64,
     rank: Rank,
 ) -> Result<Vec<OutboxItem>, StoreError> {
-    let (numbers, items) = own_at(db, group, Rank::UNDECIDED)?;
+    let (numbers, items) = own_except(db, group, Rank::UNDECIDED, IS_SPARED)?;
     numbers.into_iter().try_for_each(|seq| timeline::decided(db, &group.into(), seq, true))?;
     let mut query = db.prepare_cached(&format!(
         "SELECT seq FROM messages AS m INDEXED BY messages_by_position WHERE group_id = ?1 AND position = ?2 AND NOT is_void
-         AND EXISTS (SELECT 1 FROM departures WHERE group_id = ?1 AND member = m.sender AND epoch > m.epoch) AND NOT {}",
+         AND EXISTS (SELECT 1 FROM departures WHERE group_id = ?1 AND member = m.sender AND epoch > m.epoch) AND NOT {} AND NOT {IS_SPARED}",
         backlogs::is_listed()
     ))?;
     let void = query.query_map(params![group.as_bytes(), Rank::UNDECIDED.0], |row| row.get(0))?;

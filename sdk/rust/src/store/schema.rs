@@ -438,6 +438,7 @@ pub(super) const VERSIONS: [&str; 18] = [
     "
     -- See store::rosters. A group gets its row when it is next loaded.
     CREATE TABLE rosters (group_id BLOB PRIMARY KEY, roster BLOB NOT NULL);
+    ALTER TABLE departures ADD COLUMN spares_posts INTEGER NOT NULL DEFAULT 0;
     ",
 ];
 

@@ -1,6 +1,6 @@
-//! A site reports a removal ahead of its backlog. What the member wrote before the removal counts, and nothing else does.
+//! A site reports a removal ahead of its backlog. What the remover has read counts. Of the rest only posts do, and nothing after a ban.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use group_log::{Content, fork::Item};
 use mls_client::{
@@ -21,6 +21,7 @@ use crate::{
 const SHIP: usize = SITES - 1;
 const WRITTEN_ABOARD: [&str; 4] = ["(deleted)", "(deleted)", "edited", "bye"];
 const UNDONE: [&str; 2] = ["old", "spam"];
+const ONLY_POSTS: [&str; 4] = ["old", "spam", "first", "bye"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Exit {
@@ -184,7 +185,7 @@ exits! {
 }
 
 #[test]
-fn a_removal_aboard_does_not_cover_what_the_member_writes_at_another_gateway() {
+fn a_post_at_another_gateway_counts_although_the_remover_has_not_read_it() {
     simulate_with_a_site(async |service| {
         let (members, id) = write_aboard(service, false).await;
         let [ann, cid, dee, bob] = &handles(&members, &id)[..] else { panic!() };
@@ -200,10 +201,64 @@ fn a_removal_aboard_does_not_cover_what_the_member_writes_at_another_gateway() {
         .await;
         service.heal().await;
         drain(service, &members, &id).await;
-        assert_eq!([texts(ann), texts(cid), texts(dee)], [WRITTEN_ABOARD; 3]);
-        let failed = items(bob).into_iter().filter(|item| item.failure.is_some());
-        assert_eq!(Vec::from_iter(failed.map(|item| item.text)), ["unseen"]);
+        for group in [ann, cid, dee, bob] {
+            assert_eq!(
+                BTreeSet::from_iter(texts(group)),
+                WRITTEN_ABOARD.into_iter().chain(["unseen"]).map(String::from).collect()
+            );
+        }
+        assert!(items(bob).iter().all(|item| item.failure.is_none()));
     });
+}
+
+#[test]
+fn a_removal_ashore_spares_the_posts_aboard_but_no_edit_or_deletion() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = write_aboard(service, false).await;
+        let groups = handles(&members, &id);
+        groups[0].remove(&["bob"]).await.unwrap();
+        service.heal().await;
+        drain(service, &members, &id).await;
+        for group in &groups {
+            assert_eq!(texts(group), ONLY_POSTS);
+        }
+        assert!(items(&groups[3]).last().unwrap().failure.is_none());
+    });
+}
+
+/// Bob's tablet posts aboard. Then it signs out there, or else his phone revokes it.
+async fn retire_a_device_aboard(service: &Service, signs_out: bool) -> Vec<String> {
+    let names = ["ann", "cid", "bob;device=phone", "bob;device=tablet"];
+    let (members, id) = story_with(service, &names, impatient()).await;
+    members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+    let [ann, _, phone, tablet] = &handles(&members, &id)[..] else { panic!() };
+    // The site copies the accounts of its residents.
+    sleep(Duration::from_secs(10)).await;
+    add_thin_line(service);
+    cut(service, &[0, 0, 1]).await;
+    send_ballast(phone).await;
+    say(tablet, "report").await;
+    members[2..].iter().for_each(|member| member.transport.faults().has_accounts = true);
+    match signs_out {
+        true => members[3].sign_out().await.unwrap(),
+        false => members[2].revoke_device(members[3].id()).await.unwrap(),
+    }
+    members[2].remove_gone(&id).await.unwrap();
+    heal_until_reported(service, &id).await;
+    service.stable(&id).await;
+    exchange(&members[..3], &id).await;
+    assert_eq!((texts(phone), members[0].group(&id).unwrap().members.len()), (texts(ann), 3));
+    texts(ann)
+}
+
+#[test]
+fn the_posts_of_a_device_that_signs_out_aboard_count() {
+    simulate_with_a_site(async |service| assert_eq!(retire_a_device_aboard(service, true).await, ["report"]));
+}
+
+#[test]
+fn the_posts_of_a_device_that_another_one_revokes_aboard_do_not_count() {
+    simulate_with_a_site(async |service| assert_eq!(retire_a_device_aboard(service, false).await, [""; 0]));
 }
 
 #[test]
@@ -233,7 +288,7 @@ async fn act_against_a_leaver(service: &Service, is_ban: bool) {
         ann.remove(&["bob"]).await.unwrap();
     }
     drain(service, &members, &id).await;
-    assert_eq!([texts(ann), texts(cid), texts(dee)], [UNDONE; 3]);
+    assert_eq!([texts(ann), texts(cid), texts(dee)], [if is_ban { &UNDONE[..] } else { &ONLY_POSTS }; 3]);
 }
 
 #[test]
@@ -275,7 +330,7 @@ fn a_new_invitation_gives_no_effect_to_the_list_of_a_member_who_was_removed_asho
         heal_until_reported(service, &id).await;
         service.stable(&id).await;
         exchange(&members[..2], &id).await;
-        assert_eq!([texts(ann), texts(cid)], [UNDONE; 2]);
+        assert_eq!([texts(ann), texts(cid)], [ONLY_POSTS; 2]);
     });
 }
 
@@ -326,7 +381,11 @@ async fn end_a_second_membership(service: &Service, leaves: bool) {
     service.stable(&id).await;
     heal(service, &id, &members).await;
     assert_eq!(members[0].group(&id).unwrap().members.len(), 3);
-    let expected = if leaves { [&WRITTEN_ABOARD[..], &["back"]].concat() } else { UNDONE.to_vec() };
+    let expected = if leaves {
+        [&WRITTEN_ABOARD[..], &["back"]].concat()
+    } else {
+        [&ONLY_POSTS[..], &["back"]].concat()
+    };
     for group in [ann, cid, dee] {
         assert_eq!(texts(group), expected);
     }

@@ -127,7 +127,10 @@ impl Pair {
         }
         if let Answer::GatewayNoted(noted) = &mut got {
             // Only a command that changes the group reports the number.
-            assert!([0, self.memory.state().gateways.len()].contains(&(std::mem::take(&mut noted.gateways) as usize)));
+            assert!(
+                [0, self.memory.state().gateways.len()]
+                    .contains(&(std::mem::take(&mut noted.gateways) as usize))
+            );
         }
         assert_eq!(got, expected, "{command:?}");
     }

@@ -53,7 +53,7 @@ fn author_devices(entry: &pb::Entry) -> Vec<u8> {
     match entry.content.as_ref().and_then(|content| content.content.as_ref()) {
         Some(pb::content::Content::Side(side)) => side.author_devices.to_vec(),
         Some(pb::content::Content::Late(late)) => late.author_devices.to_vec(),
-        _ => Vec::new(),
+        _ => entry.facts.iter().filter_map(|facts| facts.author_device.try_into().ok()).collect(),
     }
 }
 

@@ -22,12 +22,11 @@ use crate::{
     demls::states::StateChange,
     error::Error,
     event::EventKind,
-    groups::common::{leaving_clients, work::authenticator},
+    groups::common::{leaving_clients, roles, work::authenticator},
     model::{LeftReason, Place, Roster, SharedName, timeline::changes_of_people},
     store::{
         PendingKind, Position, Resolution, Status, Verdict, backlogs,
         branch_entries::{self, KnownEntry},
-        changes,
     },
 };
 
@@ -37,10 +36,16 @@ pub(crate) struct Followed {
     pub(crate) entry: LogEntry,
     /// After a Side mark: leaves at the head that are owed a removal.
     pub(crate) owed_leaves: Vec<u32>,
-    /// For the entries of a mark, in its order: the numbers of their [`AuthorDevice`].
+    /// For a message, or for the entries of a mark in its order: the numbers of their [`AuthorDevice`].
     pub(crate) author_devices: Vec<u8>,
     /// When it was accepted, in milliseconds since 1970; 0 if that is not known.
     pub(crate) accepted_ms: u64,
+}
+
+impl Followed {
+    fn author_device(&self, index: usize) -> AuthorDevice {
+        AuthorDevice::from_index(self.author_devices.get(index).map_or(0, |number| (*number).into()))
+    }
 }
 
 /// Applies the next entry of the log: see [`Work::apply`](crate::groups::common::work::Work::apply).
@@ -58,6 +63,9 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
             }
         }
         Item::Content(content @ (Content::Proposal { message } | Content::Application { message })) => {
+            if let Some(author) = &entry.author {
+                work.note_author_device(author, followed.author_device(0))?;
+            }
             said(work, entry, content, message, me)?;
         }
         Item::Content(Content::PolicyChange { policy, turns: _ }) => policy_changed(work, *policy),
@@ -153,6 +161,12 @@ fn committed(
     branch_entries::forget_body(work.db, &work.group, &made.id)?;
     work.leave_behind(&head)?;
     resolve_pending(work, state, at, entry.seq, &author);
+    let after = work.roster(Some(state).filter(|_| taken == Taken::Held))?;
+    let gone = before.iter().zip(&after).flat_map(|((before, _), after)| &before.ids() - &after.ids());
+    let gone = Vec::from_iter(gone);
+    if !gone.is_empty() {
+        work.note_departures(&gone, message, (at.epoch, work.look_at(&state, roles::of)?.as_ref()))?;
+    }
     if let Some(author) = entry.author.as_ref().filter(|_| taken == Taken::Held) {
         work.fold_won(entry.seq, state, (author, message), me)?;
     } else {
@@ -173,14 +187,13 @@ fn committed(
         Taken::Held => {
             work.complete_removals(head, state)?;
             stand_at_head(work, entry.seq, at, author.clone(), joining, me)?;
-            if let Some(((before, mut leaving), after)) = before.zip(work.roster(Some(state))?) {
-                let gone = Vec::from_iter(before.ids().difference(&after.ids()).copied());
+            if let Some(((before, leaving), after)) = before.as_ref().zip(after.as_ref()) {
+                let mut leaving = leaving.clone();
                 let has_left = |id: &&&[u8]| {
                     Person::named(id).zip(work.decided_roster()).is_some_and(|(of, log)| log.has_left(&of))
                 };
                 leaving.extend(gone.iter().filter(has_left).map(|id| id.to_vec()));
-                changes::note_departures(work.db, &work.group, &gone, at.epoch)?;
-                work.note_changes(changes_of_people(&before, &after, &leaving, &author));
+                work.note_changes(changes_of_people(before, after, &leaving, &author));
             }
         }
         Taken::NotEntitled | Taken::Unprocessable(_) => {}
@@ -317,7 +330,7 @@ pub(super) fn conclude(
 /// Branch entries lost: they are read all the same, and whoever stands on them goes back.
 fn put_aside(
     work: &mut BranchWork<'_>,
-    Followed { entry, author_devices, .. }: &Followed,
+    followed @ Followed { entry, .. }: &Followed,
     ids: &[EntryId],
     recorded: Recorded,
     me: &ClientId,
@@ -332,11 +345,14 @@ fn put_aside(
             }
         };
         let body = bodies.get(id).copied().or(kept.as_ref());
+        let author = followed.author_device(index);
+        if let Some(body) = body.filter(|body| matches!(body.content, Content::Application { .. })) {
+            work.note_author_device(&body.author, author)?;
+        }
         match body {
             Some(body) => lost(work, (index, *id), body, verdict, recorded, me)?,
             None => lost_without_body(work, id, verdict)?,
         }
-        let author = AuthorDevice::from_index(author_devices.get(index).map_or(0, |number| (*number).into()));
         work.fold_lost(entry.seq, (*id, body), author, me)?;
         commits.extend(body.and_then(|body| LostCommit::of(work, *id, body)));
         if work.nodes.get(&id.as_state()).is_some_and(|node| node.is_own) {

@@ -8,7 +8,7 @@ use crate::{
     event::EventKind,
     model::{
         AnyGroupId, MessageId, Place, Roster,
-        timeline::{Unsent, direct},
+        timeline::{Kind, Unsent, direct},
     },
     store::{
         NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage, backlogs,
@@ -117,8 +117,8 @@ impl BranchWork<'_> {
         let new = NewMessage {
             message,
             id,
+            is_void: lacks_recipient || self.is_void(made, || Ok(header.kind))?,
             header,
-            is_void: lacks_recipient || self.is_void(made)?,
             rank,
             flags,
             first_entry: item.map(|_| made.first_entry()),
@@ -172,7 +172,8 @@ impl BranchWork<'_> {
             if self.listed(made)? == Some(true) {
                 backlogs::note_admin(self.db, &self.group, number)?;
             }
-            let is_void = lacks_recipient || self.is_void(made)?;
+            let is_void = lacks_recipient
+                || self.is_void(made, || Ok(messages::kind(self.db, &self.group, number)?))?;
             timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), is_void)?;
         }
         stored.map_or(Ok(()), |(_, number)| self.repeat_late_deletion(made, number))
@@ -207,14 +208,15 @@ impl BranchWork<'_> {
                 .is_some_and(|head| !head.ids().into_iter().any(is_other)))
     }
 
-    /// Whether the log has placed a message behind its sender's removal, which has not listed it. Somebody who was added on the message's
-    /// branch is no member of the log's state either, but was not removed.
-    fn is_void(&self, made: &Made<'_>) -> Result<bool, Error> {
+    /// Whether the log has placed a message behind its sender's removal, which has neither listed nor [spared](super::departures) it. Somebody
+    /// who was added on the message's branch is no member of the log's state either, but was not removed.
+    fn is_void(&self, made: &Made<'_>, kind: impl FnOnce() -> Result<Kind, Error>) -> Result<bool, Error> {
         let aside = made.author.filter(|_| matches!(made.place, Place::Side { .. }));
         let Some(author) = aside.or(self.late_author(made)) else { return Ok(false) };
         Ok(self.was_removed_since(author.as_bytes(), &made.parent)?
             && self.listed(made)?.is_none()
-            && !self.follows_lost_removal(author, made)?)
+            && !self.follows_lost_removal(author, made)?
+            && !(self.are_posts_spared(author)? && kind()?.is_item()))
     }
 
     /// Whether the log has removed a member after `state`, or after the state at which its branch begins.

@@ -7,6 +7,7 @@ mod backlog;
 mod branch;
 mod commit;
 mod create;
+mod departures;
 mod fallback;
 mod follow;
 mod former;

@@ -15,7 +15,7 @@ use crate::{
     intents::{Action, Cause, Departed},
     limits::MAX_BRANCH_ADDITIONS,
     model::{MemberKey, Place, Roster},
-    store::{Addition, branch_entries::KnownEntry, changes},
+    store::{Addition, branch_entries::KnownEntry},
 };
 
 /// An entry, and where it is.
@@ -121,7 +121,8 @@ impl BranchWork<'_> {
             self.tell_new_keys(&before, &after);
             if made.is_final() {
                 let gone = Vec::from_iter(before.ids().difference(&after.ids()).copied());
-                changes::note_departures(self.db, &self.group, &gone, merged.next.mls().epoch().as_u64())?;
+                let next = merged.next.mls();
+                self.note_departures(&gone, message, (next.epoch().as_u64(), roles::of(next).as_ref()))?;
             }
             self.record.has_new_leaf = own.is_some_and(|own| after.ids().contains(&own[..]));
         }

@@ -215,6 +215,7 @@ impl<'a> History<'a> {
                 println!("{} is lost", self.devices[lost].name);
                 self.devices[lost].set_offline(self.service, true);
                 self.devices[lost].stop(self.service, &mut self.ledger).await;
+                self.ledger.revoked.insert(self.devices[lost].name.clone());
                 attempt(self.devices[at].app().revoke_client(&self.devices[lost].name)).await;
             }
             None if !self.is_split && person != DISHONEST => {

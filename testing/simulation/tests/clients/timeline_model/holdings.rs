@@ -180,7 +180,10 @@ impl Holdings {
                 let end = ledger.end_of_stay(group, reading.last, &self.device);
                 self.read_up_to(ledger, group, end);
                 let is_listed = |held: &Held| {
-                    ledger.listed_at(group, end, &ledger.entries[&held.entry.unwrap()]).is_some()
+                    let entry = &ledger.entries[&held.entry.unwrap()];
+                    ledger.listed_at(group, end, entry).is_some()
+                        || (ledger.has_removed_author(group, end, entry)
+                            && ledger.is_spared(group, end, entry, &held.said.kind))
                 };
                 // The log can place own messages only behind the removal now.
                 let own = self.held.iter().filter(|held| {
@@ -400,7 +403,8 @@ impl Holdings {
                     let listed = ledger.listed_at(group, position.0, entry);
                     message.by_admin = ledger.is_admin(group, position.0, sender)
                         || listed.is_some_and(|seq| ledger.is_admin(group, seq - 1, sender));
-                    message.by_member = ledger.is_member(group, position.0, entry)
+                    message.by_member = (ledger.is_member(group, position.0, entry)
+                        || ledger.is_spared(group, position.0, entry, &held.said.kind))
                         && !ledger.lacks_recipient(group, position.0, entry);
                 }
             }

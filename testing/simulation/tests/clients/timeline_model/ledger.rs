@@ -18,7 +18,7 @@ use openmls_rust_crypto::RustCrypto;
 
 use super::{
     PEOPLE, format,
-    reference::{Id, Position, person_of},
+    reference::{Id, Kind, Position, person_of},
     tap::Submissions,
 };
 use crate::support::{DATA_SHARD, Service};
@@ -28,6 +28,7 @@ use crate::support::{DATA_SHARD, Service};
 pub(super) struct Roster {
     pub(super) members: BTreeSet<String>,
     pub(super) admins: BTreeSet<String>,
+    roles: Option<Roles>,
     pub(super) epoch: u64,
 }
 
@@ -51,6 +52,7 @@ impl Roster {
         Roster {
             admins: members.iter().filter(is_admin).cloned().collect(),
             members,
+            roles,
             epoch: context.epoch().as_u64(),
         }
     }
@@ -106,6 +108,8 @@ pub(super) struct Ledger {
     pub(super) plain: BTreeMap<Bytes, bool>,
     /// The ids of the plain messages of DiMLS groups by their text, once a recipient has seen their numbers.
     pub(super) dimls_ids: BTreeMap<String, Id>,
+    /// The devices that were revoked.
+    pub(super) revoked: BTreeSet<String>,
     /// The state after each submitted commit.
     after_commit: BTreeMap<Bytes, Roster>,
     rosters: BTreeMap<StateId, Roster>,
@@ -276,6 +280,15 @@ impl Ledger {
             true => !has_author(fork) || since.take_while(|roster| roster.epoch > fork.epoch).all(has_author),
             false => since.next().is_some_and(has_author),
         }
+    }
+
+    /// Whether a message is a post that counts at `seq` although its author was removed.
+    pub(super) fn is_spared(&self, group: &AnyGroupId, seq: u64, entry: &Entry, kind: &Kind) -> bool {
+        let roles = self.roster(group, seq).and_then(|roster| roster.roles.as_ref());
+        self.logs[group].is_demls
+            && matches!(kind, Kind::Post { .. } | Kind::Plain)
+            && !self.revoked.contains(&entry.author)
+            && roles.is_none_or(|roles| roles.role(entry.author.as_bytes()) != Role::Banned)
     }
 
     /// Whether the other person had left a direct conversation by `seq`, unknown to the author of an entry.

@@ -1,0 +1,73 @@
+//! Whether the posts of a removed device still count, if the log places them behind the removal.
+//!
+//! A gateway accepts such a post only while it has not heard of the removal. The post counts unless its author is banned, or its device was
+//! revoked and may be in a thief's hands. Edits, deletions and reactions count only if the removal has [listed](super::backlog) them.
+
+use std::collections::BTreeSet;
+
+use group_log::{
+    ClientId,
+    flags::Flags,
+    merge::{Act, AuthorDevice, Person, SignedStatement},
+    roles::{Role, Roles},
+};
+
+use super::work::BranchWork;
+use crate::{error::Error, store::changes};
+
+impl BranchWork<'_> {
+    /// The log's commit `message` removes these devices, and begins `epoch` with these `roles`. The roster must not have folded it yet.
+    pub(super) fn note_departures(
+        &self,
+        gone: &[&[u8]],
+        message: &[u8],
+        (epoch, roles): (u64, Option<&Roles>),
+    ) -> Result<(), Error> {
+        changes::note_departures(self.db, &self.group, gone, epoch)?;
+        let (acts, log) =
+            (SignedStatement::of(message).map(|signed| signed.statement.acts), self.decided_roster());
+        let excluded = log.iter().flat_map(|log| log.tree().devices.iter().filter(|of| log.excludes(of)));
+        let stated = acts.iter().flatten().filter_map(|act| match act {
+            Act::Exclude(device) => Some(device),
+            _ => None,
+        });
+        let devices: BTreeSet<_> = excluded.chain(stated).map(|device| device.client().as_bytes()).collect();
+        // Any other removal may be that of a revoked device.
+        let is_decided = |member: &[u8]| {
+            Flags::of(message).has(Flags::REPEATS_REMOVALS)
+                || devices.contains(member)
+                || Person::named(member)
+                    .zip(acts.as_ref())
+                    .is_some_and(|(of, acts)| acts.contains(&Act::Remove(of)))
+        };
+        for member in gone.iter().filter(|member| is_decided(member) && !self.is_banned(member)) {
+            if roles.is_none_or(|roles| roles.role(member) != Role::Banned) {
+                changes::spare_posts(self.db, &self.group, member, true)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The gateway that has reported a device's message knows better than the removal whether the device was revoked.
+    pub(super) fn note_author_device(&self, author: &ClientId, device: AuthorDevice) -> Result<(), Error> {
+        if device != AuthorDevice::Unknown {
+            changes::spare_posts(
+                self.db,
+                &self.group,
+                author.as_bytes(),
+                device == AuthorDevice::RetiredAfterwards,
+            )?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn are_posts_spared(&self, author: &ClientId) -> Result<bool, Error> {
+        Ok(!self.is_banned(author.as_bytes())
+            && changes::are_posts_spared(self.db, &self.group, author.as_bytes())?)
+    }
+
+    fn is_banned(&self, member: &[u8]) -> bool {
+        let roles = self.decided_roster().and_then(|log| log.roster().roles());
+        roles.is_some_and(|roles| roles.role(member) == Role::Banned)
+    }
+}
