@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     cluster::{FollowedGroup, GroupSink},
+    directory::Directory,
     error::GatewayError,
     limits::{
         DUTY_PAUSE, LOG_BATCH_ENTRIES, LOG_QUEUE_BYTES_MAX, LOG_QUEUE_ENTRIES_MAX, READ_PAGE_MAX,
@@ -228,7 +229,8 @@ async fn write_all(
             }
             continue;
         }
-        if let Err(error) = write(&group, &paths, entries).await {
+        let directory = registry.upgrade().and_then(|registry| registry.directory.clone());
+        if let Err(error) = write(&group, &paths, directory.as_deref(), entries).await {
             if error.is_deleted() {
                 sink.failed(error);
                 continue;
@@ -292,13 +294,18 @@ fn begin_again(group: &Group, sink: &Sink) {
     }
 }
 
-async fn write(group: &Group, paths: &Paths, entries: Vec<pb::Entry>) -> Result<(), GatewayError> {
+async fn write(
+    group: &Arc<Group>,
+    paths: &Paths,
+    directory: Option<&Directory>,
+    entries: Vec<pb::Entry>,
+) -> Result<(), GatewayError> {
     let Some(line) = paths.cluster.resumable() else {
         return Ok(group.append(&with_named(group, paths, entries).await?).await?);
     };
     tokio::select! {
         biased;
-        written = omitted::write(group, &line, entries) => written,
+        written = omitted::write(group, &line, directory, entries) => written,
         () = paths.until_only_another_reaches(group.shard) => Err(GatewayError::Unreachable("the log is being read through another gateway".into())),
     }
 }

@@ -1,21 +1,22 @@
 //! Writes the log at a site, where a node leaves out what the site has on its disk, and what is too large to send at once.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use concordat_proto::{convert, log::v1 as pb};
 use group_log::{EntryId, EntryKind, fork::BranchEntry};
 
 use super::{group::Group, peers::named};
-use crate::{cluster::Resumable, error::GatewayError, store::StoredEntry};
+use crate::{cluster::Resumable, directory::Directory, error::GatewayError, store::StoredEntry};
 
 /// Completes these entries and appends them. Each is appended before the line is waited for again, so a cut loses nothing.
 pub(super) async fn write(
-    group: &Group,
+    group: &Arc<Group>,
     line: &Resumable<'_>,
+    directory: Option<&Directory>,
     entries: Vec<pb::Entry>,
 ) -> Result<(), GatewayError> {
     let omitted = entries.iter().map(omitted_message).collect::<Result<Vec<_>, _>>()?;
-    let mut writer = Writer { group, line, ready: Vec::new(), fetched: BTreeMap::new() };
+    let mut writer = Writer { group, line, directory, ready: Vec::new(), fetched: BTreeMap::new() };
     'entries: for (index, mut entry) in entries.into_iter().enumerate() {
         if entry.seq <= group.log_seq()? {
             continue;
@@ -24,7 +25,8 @@ pub(super) async fn write(
             (_, Some(id)) => {
                 let upcoming = omitted[index..].iter().flatten().copied();
                 let Some(message) = writer.body(entry.seq, id, upcoming).await? else { continue };
-                (entry.state_id, entry.content) = (message.parent_state_id, message.content);
+                (entry.state_id, entry.content, entry.facts) =
+                    (message.parent_state_id, message.content, message.facts);
             }
             (Some(_), None) => {
                 writer.flush().await?;
@@ -50,7 +52,8 @@ fn omitted_message(entry: &pb::Entry) -> Result<Option<EntryId>, GatewayError> {
 }
 
 struct Writer<'a> {
-    group: &'a Group,
+    group: &'a Arc<Group>,
+    directory: Option<&'a Directory>,
     line: &'a Resumable<'a>,
     /// Complete, and not appended yet.
     ready: Vec<StoredEntry>,
@@ -67,13 +70,8 @@ impl Writer<'_> {
     }
 
     /// Not a handshake: the id does not cover its facts, and those in the log count.
-    fn own_message(&self, id: &EntryId) -> Result<Option<pb::BranchEntry>, GatewayError> {
-        Ok(self
-            .group
-            .rows
-            .queued(id)?
-            .filter(|entry| entry.content.kind() == EntryKind::Application)
-            .map(Into::into))
+    fn own_message(&self, id: &EntryId) -> Result<Option<BranchEntry>, GatewayError> {
+        Ok(self.group.rows.queued(id)?.filter(|entry| entry.content.kind() == EntryKind::Application))
     }
 
     /// The entry with this id: from the disk, or from the node together with the next of the `upcoming` ones. `None` if the copy has
@@ -84,10 +82,14 @@ impl Writer<'_> {
         id: EntryId,
         upcoming: impl Iterator<Item = EntryId>,
     ) -> Result<Option<pb::BranchEntry>, GatewayError> {
-        if let Some(entry) =
-            self.fetched.remove(&id).map_or_else(|| self.own_message(&id), |entry| Ok(Some(entry)))?
-        {
+        if let Some(entry) = self.fetched.remove(&id) {
             return Ok(Some(entry));
+        }
+        if let Some(own) = self.own_message(&id)? {
+            // The queue lacks what the report has said about the author's device.
+            let author_device = self.group.author_device(self.directory, &own).await? as i32;
+            let facts = (author_device != 0).then(|| pb::CommitFacts { author_device, ..Default::default() });
+            return Ok(Some(pb::BranchEntry { facts, ..own.into() }));
         }
         self.flush().await?;
         let mut lacking = Vec::new();

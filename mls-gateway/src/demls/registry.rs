@@ -48,7 +48,7 @@ pub struct Registry {
     clock: SharedClock,
     status: Arc<Status>,
     /// Absent without access control: then nobody judges, and no stamps are kept.
-    directory: Option<Arc<Directory>>,
+    pub(super) directory: Option<Arc<Directory>>,
     budget: Arc<Budget>,
     groups: Mutex<HashMap<GroupId, Served>>,
     kinds: Mutex<LruCache<GroupId, pb::GroupKind>>,

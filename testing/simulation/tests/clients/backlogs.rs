@@ -232,6 +232,9 @@ async fn retire_a_device_aboard(service: &Service, signs_out: bool) -> Vec<Strin
     let (members, id) = story_with(service, &names, impatient()).await;
     members.iter().for_each(|member| member.transport.faults().knows_devices = true);
     let [ann, _, phone, tablet] = &handles(&members, &id)[..] else { panic!() };
+    // With roles, the removal of a revoked device lists nothing.
+    ann.set_role("cid", Role::Admin).await.unwrap();
+    exchange(&members, &id).await;
     // The site copies the accounts of its residents.
     sleep(Duration::from_secs(10)).await;
     add_thin_line(service);

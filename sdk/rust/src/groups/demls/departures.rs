@@ -13,7 +13,10 @@ use group_log::{
 };
 
 use super::work::BranchWork;
-use crate::{error::Error, store::changes};
+use crate::{
+    error::Error,
+    store::{backlogs, changes},
+};
 
 impl BranchWork<'_> {
     /// The log's commit `message` removes these devices, and begins `epoch` with these `roles`. The roster must not have folded it yet.
@@ -50,6 +53,9 @@ impl BranchWork<'_> {
 
     /// The gateway that has reported a device's message knows better than the removal whether the device was revoked.
     pub(super) fn note_author_device(&self, author: &ClientId, device: AuthorDevice) -> Result<(), Error> {
+        if device == AuthorDevice::Retired {
+            backlogs::forget(self.db, &self.group, author.as_bytes())?;
+        }
         if device != AuthorDevice::Unknown {
             changes::spare_posts(
                 self.db,
