@@ -13,7 +13,7 @@ use crate::{
     error::Error,
     groups::common::roles,
     intents::{Action, StoredIntent, Target},
-    model::{MemberId, RoleChange},
+    model::{Committed, MemberId, RoleChange},
     store::Notice,
 };
 
@@ -61,8 +61,16 @@ impl BranchWork<'_> {
             .iter()
             .any(|notice| matches!(notice, merge::Notice::Refused { reason: Refusal::TooOld, .. }))
         {
-            // This client has joined since. Deciding a removal again overrides nothing, and other members carry out the rest.
-            return self.intents.repeat(|row| is_here(row) && row.action.removes().is_some());
+            // This client has joined since, so others carry it out. Deciding a removal again would override an invitation that has followed
+            // it, and is the lesser evil only where no gateway enforces the removal.
+            let is_removal = |row: &StoredIntent| is_here(row) && row.action.removes().is_some();
+            return match self.record.has_unverified_leaves() {
+                true => self.intents.repeat(is_removal),
+                false => {
+                    let removals = self.intents.keys(is_removal);
+                    self.intents.complete(&removals, &Committed::NothingToDo, None)
+                }
+            };
         }
         let (own, mut failed, mut withdrawn, mut invitees) =
             (Person::of(me), Vec::new(), Vec::new(), BTreeSet::new());
