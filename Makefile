@@ -152,7 +152,7 @@ deb: ready ## Make the Debian package with all programs and the units for system
 	$(CARGO) deb --profile $(PROFILE) --no-build --package ordering-service $(ARGS)
 
 .PHONY: search
-search: ready ## Search the rules of forks, membership and merges more deeply, for hours; ARGS="worlds walks membership merges", WORLDS=, WALKS=, SEED=, DEPTH=
+search: ready ## Search the rules of forks, membership and merges more deeply, for one or two hours; ARGS="worlds walks membership merges", WORLDS=, WALKS=, SEED=, DEPTH=
 	export CONCORDAT_WORLDS=$(or $(WORLDS),2000000) CONCORDAT_WALKS=$(or $(WALKS),100000) CONCORDAT_MEMBERSHIP_DEPTH=$(or $(DEPTH),4) \
 		$(if $(SEED),CONCORDAT_SEED=$(SEED)); \
 	for part in $(or $(ARGS),worlds walks membership merges); do \

@@ -42,6 +42,8 @@ impl Group {
     ) -> Result<State, StoreError> {
         // What was accepted before does not depend on the roster of today.
         let roster = if route == Route::Recorded { None } else { self.roster().await? };
+        // A due leaf cannot commit.
+        let binding = roster.clone().filter(|roster| !roster.is_stranded());
         let members = self.members(at).await?.unwrap_or_default();
         let parent = *at;
         let Some(TreeView { epoch, mut leaves, roles }) =
@@ -73,7 +75,7 @@ impl Group {
                 }
                 _ => stamp_of(&stamps, *index, leaf.client.as_ref()),
             };
-            roster.iter().for_each(|roster| apply_roster(roster, route, *index, leaf));
+            binding.iter().for_each(|roster| apply_roster(roster, route, *index, leaf));
         }
         let mut state = State::with_members(epoch, members);
         (state.tree, state.roles, state.merged) = (Tree::Known(leaves), roles, roster);

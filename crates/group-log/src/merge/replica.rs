@@ -175,6 +175,11 @@ impl Replica {
         !self.roster().admits(device) && self.knows(device.person())
     }
 
+    /// Returns whether only excluded leaves are left to add the devices that are awaited.
+    pub fn is_stranded(&self) -> bool {
+        !self.awaited.is_empty() && self.tree.devices.iter().all(|device| self.excludes(device))
+    }
+
     /// Returns whether the person has been a member, or the subject of a decision.
     pub fn knows(&self, person: &Person) -> bool {
         self.roster().registers.contains_key(&Register::Member(person.clone()))

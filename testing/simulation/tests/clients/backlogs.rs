@@ -265,6 +265,26 @@ fn the_posts_of_a_device_that_another_one_revokes_aboard_do_not_count() {
 }
 
 #[test]
+fn a_ban_on_a_losing_branch_stops_posts_and_names_before_anybody_has_carried_it_out() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = write_aboard(service, false).await;
+        let [ann, cid, dee, bob] = &handles(&members, &id)[..] else { panic!() };
+        bob.rename("taken over").await.unwrap();
+        dee.set_role("bob", Role::Banned).await.unwrap();
+        ann.update().await.unwrap();
+        service.heal().await;
+        service.stable(&id).await;
+        for (member, group) in members.iter().zip([ann, cid]) {
+            assert_eq!(member.sync(&id).await.unwrap().members.len(), 4);
+            assert_eq!(
+                (texts(group), member.shared_name(&id).unwrap()),
+                (UNDONE.map(String::from).into(), None)
+            );
+        }
+    });
+}
+
+#[test]
 fn a_ban_aboard_undoes_the_backlog() {
     simulate_with_a_site(async |service| {
         let (members, id) = write_aboard(service, false).await;

@@ -783,6 +783,25 @@ fn a_removed_device_can_rejoin_on_request_if_its_person_has_stayed() {
 }
 
 #[test]
+fn members_who_are_out_add_an_invitee_who_is_the_only_one_to_remain() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, true).await;
+        let [ann, _, dee, _, phone, spare] = &handles(&story.members, &story.id)[..] else { panic!() };
+        dee.invite(&["bob"]).await.unwrap();
+        dee.remove(&["ann", "cid", "eve"]).await.unwrap();
+        dee.leave().await.unwrap();
+        story.finish(&[BOB, SPARE]).await;
+        ann.update().await.unwrap();
+        story.reconnect().await;
+        heal(service, &story.id, &story.members).await;
+        say(phone, "after").await;
+        heal(service, &story.id, &story.members).await;
+        assert!(shows(spare, "after") && !shows(ann, "after") && !shows(dee, "after"));
+        assert_eq!(story.members[BOB].group(&story.id).unwrap().members.len(), 2);
+    });
+}
+
+#[test]
 fn a_welcome_is_kept_until_the_member_can_read_the_removal_before_it() {
     simulate_with_a_site(async |service| {
         let (members, id) = story_with(service, &NAMES, impatient()).await;

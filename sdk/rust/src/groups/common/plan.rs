@@ -90,7 +90,7 @@ impl Plan {
         me: &Identity,
     ) -> Result<Option<Plan>, Error> {
         let Draft { intent, role_changes, due, removes_former_leaves, .. } = draft;
-        intent.check(record.leaving, me.client_id())?;
+        intent.check(record.leaving && draft.repairs.is_none(), me.client_id())?;
         let own = me.client_id().as_bytes();
         let wanted = (!role_changes.is_empty()).then(|| roles::changed(roles::of(mls), role_changes, own));
         let mut intent = intent.clone();

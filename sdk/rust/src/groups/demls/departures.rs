@@ -68,11 +68,11 @@ impl BranchWork<'_> {
     }
 
     pub(super) fn are_posts_spared(&self, author: &ClientId) -> Result<bool, Error> {
-        Ok(!self.is_banned(author.as_bytes())
-            && changes::are_posts_spared(self.db, &self.group, author.as_bytes())?)
+        Ok(changes::are_posts_spared(self.db, &self.group, author.as_bytes())?)
     }
 
-    fn is_banned(&self, member: &[u8]) -> bool {
+    /// Whether the log has a ban, although no commit may have carried it out yet.
+    pub(super) fn is_banned(&self, member: &[u8]) -> bool {
         let roles = self.decided_roster().and_then(|log| log.roster().roles());
         roles.is_some_and(|roles| roles.role(member) == Role::Banned)
     }

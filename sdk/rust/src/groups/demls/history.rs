@@ -107,17 +107,17 @@ impl BranchWork<'_> {
         let (seq, epoch) = (self.fork.next_message, made.epoch);
         self.fork.next_message += 1;
         self.is_reordered |= history::next(self.db, &self.group, (rank, seq))?.is_some();
-        let lacks_recipient = self.lacks_recipient(made)?;
-        if let Some(item) = item.filter(|_| lacks_recipient) {
+        let refusal = self.refusal(made)?;
+        if let Some((item, refusal)) = item.zip(refusal.as_ref()) {
             let mut failed = OutboxItem::new(item, OutboxKind::Message, body.clone());
             failed.special = Special::of(flags.has(flags::Flags::CONTENT), flags.has(flags::Flags::QUIET));
-            self.note_failed(Vec::from_iter(failed.is_said().then_some(failed)), &Unsent::NoRecipient);
+            self.note_failed(Vec::from_iter(failed.is_said().then_some(failed)), refusal);
         }
         let message = StoredMessage { seq, place, epoch, sender, item, body };
         let new = NewMessage {
             message,
             id,
-            is_void: lacks_recipient || self.is_void(made, || Ok(header.kind))?,
+            is_void: refusal.is_some() || self.is_void(made, || Ok(header.kind))?,
             header,
             rank,
             flags,
@@ -164,15 +164,15 @@ impl BranchWork<'_> {
         }
         // The first copy in the log decides whether the message counts.
         if let Some((_, number)) = stored.filter(|(old, _)| *old >= rank) {
-            let lacks_recipient = self.lacks_recipient(made)?;
-            if lacks_recipient {
+            let refusal = self.refusal(made)?;
+            if let Some(refusal) = &refusal {
                 let (_, own) = messages::own_at(self.db, &self.group, rank)?;
-                self.note_failed(own, &Unsent::NoRecipient);
+                self.note_failed(own, refusal);
             }
             if self.listed(made)? == Some(true) {
                 backlogs::note_admin(self.db, &self.group, number)?;
             }
-            let is_void = lacks_recipient
+            let is_void = refusal.is_some()
                 || self.is_void(made, || Ok(messages::kind(self.db, &self.group, number)?))?;
             timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), is_void)?;
         }
@@ -194,6 +194,15 @@ impl BranchWork<'_> {
     fn late_author<'m>(&self, made: &Made<'m>) -> Option<&'m ClientId> {
         made.author
             .filter(|_| !matches!(made.place, Place::Branch { .. }) && made.parent != self.record.state_id())
+    }
+
+    /// Why a message that the log has placed does not count, although its author may still have a leaf.
+    fn refusal(&self, made: &Made<'_>) -> Result<Option<Unsent>, Error> {
+        let author = made.author.filter(|_| !matches!(made.place, Place::Branch { .. }));
+        if author.is_some_and(|author| self.is_banned(author.as_bytes())) {
+            return Ok(Some(Unsent::NotMember));
+        }
+        Ok(self.lacks_recipient(made)?.then_some(Unsent::NoRecipient))
     }
 
     /// Whether the log has placed a message of a direct conversation behind the other person's departure, which has not listed it.

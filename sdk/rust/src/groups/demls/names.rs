@@ -64,7 +64,9 @@ impl BranchWork<'_> {
                 let roles = self.look_at(&head, roles::of)?;
                 let has_newcomer = |readers: Roster| members.since(&readers).next().is_some();
                 Judgement {
-                    holds: (members.ids().contains(sender) && may_name(roles.as_ref(), sender))
+                    holds: (members.ids().contains(sender)
+                        && may_name(roles.as_ref(), sender)
+                        && !self.is_banned(sender))
                         || self.awaits_right_to_name(sender)?,
                     is_missed: is_late || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
                     may_retell: may_name(roles.as_ref(), me.as_bytes()),

@@ -23,7 +23,9 @@ pub(crate) fn owed_removals(work: &BranchWork<'_>, me: &ClientId) -> (Removals, 
         work.record.status == Status::Active && work.fork.current() == Some(work.record.state_id());
     let removals = if !is_at_head || owed.is_empty() {
         Removals::None
-    } else if work.record.leaving || owed.iter().any(|member| member.0 == me.as_bytes()) {
+    } else if (work.record.leaving && work.fork.repairs.add.is_empty())
+        || owed.iter().any(|member| member.0 == me.as_bytes())
+    {
         Removals::Wait
     } else {
         Removals::Make

@@ -23,7 +23,7 @@ fn needs_other_roles(mls: &MlsGroup, roster: &Replica) -> bool {
 
 impl BranchWork<'_> {
     pub(super) fn find_repairs(&self) -> Result<Repairs, Error> {
-        let is_member = self.record.status == Status::Active && !self.record.leaving;
+        let is_member = self.record.status == Status::Active;
         let Some(current) = self.fork.current().filter(|_| is_member) else { return Ok(Repairs::default()) };
         let Some((outlook, log)) = self.outlook()?.zip(self.decided_roster()) else {
             return Ok(Repairs::default());
@@ -31,9 +31,15 @@ impl BranchWork<'_> {
         let owed = self.fork.owed.iter().filter(|_| current == self.record.state_id());
         let owed: BTreeSet<_> = owed.map(|owed| &owed.member.0[..]).collect();
         self.look_at(&current, |mls| {
+            let is_leaving = |leaf| self.record.leaving && leaf == mls.own_leaf_index();
+            // Then nobody else can add those who remain.
+            let is_stranded = !log.awaited().is_empty()
+                && devices(mls).all(|(leaf, device)| log.excludes(&device) || is_leaving(leaf));
             let (excluded, admitted): (Vec<_>, Vec<_>) =
-                devices(mls).partition(|(_, device)| outlook.excludes(device));
-            if excluded.iter().any(|(leaf, _)| *leaf == mls.own_leaf_index()) {
+                devices(mls).partition(|(_, device)| !is_stranded && outlook.excludes(device));
+            if (self.record.leaving && !is_stranded)
+                || excluded.iter().any(|(leaf, _)| *leaf == mls.own_leaf_index())
+            {
                 return Repairs::default();
             }
             // The commit of a proposal removes its leaf, and names an heir.

@@ -405,6 +405,7 @@ impl Holdings {
                         || listed.is_some_and(|seq| ledger.is_admin(group, seq - 1, sender));
                     message.by_member = (ledger.is_member(group, position.0, entry)
                         || ledger.is_spared(group, position.0, entry, &held.said.kind))
+                        && !ledger.is_banned(group, position.0, entry)
                         && !ledger.lacks_recipient(group, position.0, entry);
                 }
             }

@@ -57,6 +57,10 @@ impl Roster {
         }
     }
 
+    fn banned(&self) -> BTreeSet<Vec<u8>> {
+        self.roles.iter().flat_map(|roles| roles.holders(Role::Banned)).map(<[u8]>::to_vec).collect()
+    }
+
     pub(super) fn has_person(&self, person: &str) -> bool {
         self.members.iter().any(|member| person_of(member) == person)
     }
@@ -91,6 +95,8 @@ pub(super) struct Log {
     pub(super) authors: BTreeMap<u64, String>,
     pub(super) canonical: BTreeMap<u64, EntryId>,
     pub(super) placed: BTreeMap<EntryId, Placed>,
+    /// The bans that an admin has made on a lost branch, and that no commit of the log has carried out yet, by their entries.
+    lost_bans: BTreeMap<u64, BTreeSet<Vec<u8>>>,
     /// The commits and proposals, also lost ones, with the entries that have recorded them.
     handshakes: Vec<(u64, Bytes)>,
 }
@@ -114,6 +120,7 @@ pub(super) struct Ledger {
     after_commit: BTreeMap<Bytes, Roster>,
     rosters: BTreeMap<StateId, Roster>,
     parents: BTreeMap<StateId, StateId>,
+    committers: BTreeMap<StateId, String>,
     /// The submitted commits and proposals that list a backlog.
     lists: BTreeMap<EntryId, Bytes>,
 }
@@ -161,6 +168,7 @@ impl Ledger {
                 if let Some(parent) = parent {
                     let state = hash::commit_state_id(&parent, &request.message);
                     self.parents.insert(state, parent);
+                    self.committers.insert(state, author);
                     self.rosters.insert(state, roster.clone());
                 }
                 self.after_commit.insert(request.message, roster);
@@ -225,6 +233,17 @@ impl Ledger {
             log.authors.insert(seq, author);
             self.rosters.insert(state_id, roster);
         }
+        let head =
+            log.states.values().next_back().map(|state| self.rosters[state].clone()).unwrap_or_default();
+        let mut bans = &log.lost_bans.values().next_back().cloned().unwrap_or_default() - &head.banned();
+        for state in ids.iter().map(|id| id.as_state()) {
+            if self.committers.get(&state).is_some_and(|by| head.admins.contains(by)) {
+                let [before, after] =
+                    [self.parents[&state], state].map(|state| self.rosters[&state].banned());
+                bans = &(&bans - &(&before - &after)) | &(&after - &before);
+            }
+        }
+        log.lost_bans.insert(seq, bans);
         log.handshakes.extend(ids.iter().filter_map(|id| Some((seq, self.lists.get(id)?.clone()))));
         let is_late = matches!(item, Item::Mark(Mark::Late { .. }));
         for (index, id) in ids.into_iter().enumerate().filter(|(_, id)| self.entries.contains_key(id)) {
@@ -284,11 +303,18 @@ impl Ledger {
 
     /// Whether a message is a post that counts at `seq` although its author was removed.
     pub(super) fn is_spared(&self, group: &AnyGroupId, seq: u64, entry: &Entry, kind: &Kind) -> bool {
-        let roles = self.roster(group, seq).and_then(|roster| roster.roles.as_ref());
         self.logs[group].is_demls
             && matches!(kind, Kind::Post { .. } | Kind::Plain)
             && !self.revoked.contains(&entry.author)
-            && roles.is_none_or(|roles| roles.role(entry.author.as_bytes()) != Role::Banned)
+            && !self.is_banned(group, seq, entry)
+    }
+
+    /// Whether the log of a DeMLS group has a ban of the entry's author before the entry `seq`, or by that commit.
+    pub(super) fn is_banned(&self, group: &AnyGroupId, seq: u64, entry: &Entry) -> bool {
+        let (log, person) = (&self.logs[group], person_of(&entry.author).as_bytes());
+        log.is_demls
+            && (self.roster(group, seq).is_some_and(|roster| roster.banned().contains(person))
+                || log.lost_bans.get(&(seq - 1)).is_some_and(|bans| bans.contains(person)))
     }
 
     /// Whether the other person had left a direct conversation by `seq`, unknown to the author of an entry.
