@@ -149,6 +149,13 @@ impl Group {
             || head.map(|head| self.rows.leaves(&head)).transpose()?.flatten().is_some())
     }
 
+    /// The same for a branch without leaf ids. One that begins before the stable state has none, because those of its first state are deleted.
+    pub(crate) async fn is_branch_verified(self: &Arc<Self>, state: StateId) -> Result<bool, StoreError> {
+        let Some(head) = self.rows.head()? else { return Ok(false) };
+        Ok(self.has_verified_leaves(&head.state_id)?
+            && self.with_states(move |states| states.is_branch_verified(&state)).await?)
+    }
+
     /// The group owes the removal of one of these leaves, or another client has removed it on a branch that is not decided yet.
     pub(crate) async fn is_being_removed(
         &self,

@@ -26,7 +26,7 @@ use crate::{
         STATES_PER_GROUP_MAX,
     },
     mls::{
-        Checked, CommitInvalid, GroupInfoIn, GroupInfos, MessageIn, MessageKind, Outline, ParseError,
+        self, Checked, CommitInvalid, GroupInfoIn, GroupInfos, MessageIn, MessageKind, Outline, ParseError,
         Problem, PublicState, SignatureCheck, Step, TreeView, admit_demls_commit, stored_group_info,
         without_state,
     },
@@ -90,6 +90,8 @@ pub(crate) struct States {
     kept: LruCache<StateId, PublicState>,
     /// Who is in states.
     members: LruCache<StateId, Members>,
+    /// States of branches that [`States::is_branch_verified`] has confirmed.
+    verified: LruCache<StateId, ()>,
     /// Proposals on branches, by the state they were made in.
     proposals: BTreeMap<StateId, BTreeSet<EntryId>>,
     branch: BTreeMap<EntryId, BranchEntry>,
@@ -115,8 +117,9 @@ impl States {
         let most = const { NonZeroUsize::new(STATES_PER_GROUP_MAX).expect("the bound is not zero") };
         let (proposals, branch) = (BTreeMap::new(), BTreeMap::new());
         let remembered = const { NonZeroUsize::new(MEMBERS_PER_GROUP_MAX).expect("the bound is not zero") };
-        let (kept, members) = (LruCache::new(most), LruCache::new(remembered));
-        Self { rows, roster: RosterCache::default(), kept, members, proposals, branch }
+        let (kept, members, verified) =
+            (LruCache::new(most), LruCache::new(remembered), LruCache::new(remembered));
+        Self { rows, roster: RosterCache::default(), kept, members, verified, proposals, branch }
     }
 
     /// Who is in a state, if that was asked for before.
@@ -312,6 +315,41 @@ impl States {
             }
         }
         Ok(Handshakes::Verified)
+    }
+
+    /// Verifies the commits that lead from a state of the log to `state`.
+    pub(super) fn is_branch_verified(&mut self, state: &StateId) -> Result<bool, StoreError> {
+        let (mut at, mut commits) = (*state, Vec::new());
+        while self.verified.get(&at).is_none() {
+            match self.source(&at)? {
+                Some(Source { seq: Some(_), .. }) => break,
+                Some(Source { commit: Some((bytes, parent)), group_info, .. })
+                    if commits.len() < REPLAY_COMMITS_MAX =>
+                {
+                    commits.push((parent, bytes, group_info, at));
+                    at = parent;
+                }
+                _ => return Ok(false),
+            }
+        }
+        for (parent, bytes, info, after) in commits.into_iter().rev() {
+            let info = (!info.is_empty()).then(|| mls::group_info(&info)).transpose();
+            let (Ok(message), Ok(info)) = (mls::message(&bytes), info) else { return Ok(false) };
+            let (id, group_info) = (after.into(), info.as_ref());
+            match self.examine(&Handshake {
+                parent,
+                id,
+                message: &message,
+                bytes: &bytes,
+                group_info,
+                welcome: None,
+            }) {
+                Ok((_, Some(Checked::Commit(_)))) => self.verified.put(after, ()),
+                Err(LookError::Store(error)) => return Err(error),
+                _ => return Ok(false),
+            };
+        }
+        Ok(true)
     }
 
     /// Takes in an entry of a branch.

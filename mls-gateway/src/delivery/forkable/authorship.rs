@@ -39,6 +39,13 @@ impl Forkable {
         if proven.lock().contains(&claim) {
             return Ok(());
         }
+        let has_leaf_ids = self.copy.has_verified_leaves(&entry.parent)?;
+        if !has_leaf_ids && !self.copy.is_branch_verified(entry.parent).await? {
+            return Err(unproven());
+        }
+        // Without leaf ids, a stamp may be that of an earlier leaf with the same name and index. Older gateways stamped a generation also for
+        // a name without an account, which must not invite.
+        let trusts_stamps = has_leaf_ids && !invites;
         let Tree::Known(mut leaves) = self.copy.membership(&entry.parent).await?.tree else {
             return Err(unproven());
         };
@@ -46,14 +53,14 @@ impl Forkable {
         let owns_all = |accounts: &dyn Accounts| {
             leaves
                 .values()
-                .try_fold(true, |all, leaf| Ok(all && owns(accounts, &entry.author, leaf, invites)?))
+                .try_fold(true, |all, leaf| Ok(all && owns(accounts, &entry.author, leaf, trusts_stamps)?))
         };
         let is_owner = match self.with_directory(delivery, delivery.directory.run(Reach::Ask, owns_all)).await
         {
             Some(answer) => answer?,
             None => delivery.directory.run(Reach::Offline, owns_all).await?,
         };
-        if !is_owner || !self.copy.has_verified_leaves(&entry.parent)? {
+        if !is_owner {
             return Err(unproven());
         }
         proven.lock().insert(claim);
@@ -64,11 +71,15 @@ impl Forkable {
 /// Whether a leaf belongs to the client that it names.
 ///
 /// Only a stamp with a generation records a proof. Any other leaf may be made up, and needs the directory's confirmation of its key now.
-/// So does an invitation, because older gateways stamped a generation also for a name without an account.
-fn owns(accounts: &dyn Accounts, client: &ClientId, leaf: &Leaf, invites: bool) -> Result<bool, Missing> {
+fn owns(
+    accounts: &dyn Accounts,
+    client: &ClientId,
+    leaf: &Leaf,
+    trusts_stamps: bool,
+) -> Result<bool, Missing> {
     match leaf.stamp {
         Some(stamp) if stamp.mark == Some(Mark::Unproven) => return Ok(false),
-        Some(stamp) if stamp.generation.is_some() && !invites => return Ok(true),
+        Some(stamp) if stamp.generation.is_some() && trusts_stamps => return Ok(true),
         _ => {}
     }
     let query = KeyQuery { client: client.clone(), key: leaf.key.clone(), adder: client.clone() };

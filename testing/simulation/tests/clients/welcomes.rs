@@ -2,13 +2,13 @@
 
 use concordat_proto::{
     gateway::v1::{SubmitRequest, UploadBranchEntriesRequest},
-    log::v1::{BranchEntry, Commit, Content, content},
+    log::v1::{Application, BranchEntry, Commit, Content, content},
 };
-use mls_client::{Change, EventKind, GroupId, GroupKind, NewGroup, Transport};
+use mls_client::{Change, EventKind, GroupId, GroupKind, NewGroup, Store, Transport};
 
 use crate::{
     branches::story::{at_three_sites, story},
-    support::{Member, QUIET, assert_agreement, gather, id, impatient, simulate},
+    support::{Member, QUIET, assert_agreement, gather, id, impatient, simulate, until},
 };
 
 /// `forger` and `inviter` both add zoe with one KeyPackage, and only the commit of `inviter` is submitted. Zoe gets the Welcome of `forger`
@@ -84,6 +84,41 @@ fn a_leaf_that_was_added_without_the_directory_cannot_act_through_an_upload() {
         let (author, content) = (made_up.id().to_bytes(), Some(Content { content: Some(commit) }));
         let entries = vec![BranchEntry { parent_state_id, author, content, facts: None }];
         let upload = UploadBranchEntriesRequest { group_id: group.to_bytes(), entries };
+        let refusal = mal.transport.upload_branch_entries(upload).await.unwrap_err();
+        assert!(refusal.message.contains("only its author can upload it"), "{refusal}");
+    });
+}
+
+#[test]
+fn a_leaf_that_has_taken_a_members_place_at_an_evicted_site_cannot_act_through_an_upload() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "mal"]).await;
+        let ([ann, _, mal], group) = (&members[..], &group) else { unreachable!() };
+        let made_up = service.member(Store::in_memory().unwrap(), "bob", 2, impatient());
+        made_up.transport.faults().lose_uploads = true;
+        made_up.publish_key_packages().await.unwrap_err();
+        let key_package = made_up.transport.faults().last_key_packages[0].to_vec();
+        service.history.lock().early_welcomes = Some(Default::default());
+        service.split(&[0, 0, 1], Some(0)).await;
+        mal.remove(group, &[id("bob")]).await.unwrap();
+        mal.commit(group, Change::new().invite_with(id("bob"), key_package)).await.unwrap();
+        assert!(made_up.join_waiting(QUIET).await.err().is_none_or(|error| error.is_temporary()));
+        made_up.transport.faults().lose_submissions = true;
+        made_up.send(group, "forged").await.unwrap_err();
+
+        service.evict(2).await;
+        ann.update(group).await.unwrap();
+        service.stable(group).await;
+        service.heal().await;
+        until("the branch is late", || service.marks(group).1 > 0).await;
+
+        let SubmitRequest { message, parent_state_id, .. } =
+            made_up.transport.faults().last_submission.clone();
+        let content = Some(Content { content: Some(content::Content::Application(Application { message })) });
+        let entries =
+            vec![BranchEntry { parent_state_id, author: id("bob").to_bytes(), content, facts: None }];
+        let upload = UploadBranchEntriesRequest { group_id: group.to_bytes(), entries };
+        mal.move_to(0);
         let refusal = mal.transport.upload_branch_entries(upload).await.unwrap_err();
         assert!(refusal.message.contains("only its author can upload it"), "{refusal}");
     });

@@ -102,6 +102,36 @@ fn a_member_uploads_a_branch_in_the_order_in_which_it_was_said() {
 }
 
 #[test]
+fn a_member_uploads_the_questions_with_its_answers_from_every_state_of_an_evicted_site() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy", "dan"]).await;
+        let ([ann, _, cy, dan], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 0, 1], Some(0)).await;
+        let mut said = Vec::new();
+        for committer in [cy, dan, cy] {
+            for member in [cy, dan] {
+                said.push(said.len().to_string());
+                member.sync(group).await.unwrap();
+                member.send(group, said.last().unwrap().clone()).await.unwrap();
+            }
+            committer.sync(group).await.unwrap();
+            committer.update(group).await.unwrap();
+        }
+        evict_site(service, group, ann).await;
+        dan.move_to(0);
+        finish(dan, group).await;
+        until("the messages are late", || service.marks(group).1 > 0).await;
+        cy.move_to(0);
+        for _ in 0..2 {
+            for member in &members {
+                finish(member, group).await;
+            }
+        }
+        assert_one_history(&members, group, &said);
+    });
+}
+
+#[test]
 fn late_messages_are_shown_once_and_where_the_log_has_recorded_them() {
     at_three_sites(async |service| {
         let (members, group) = story(service, &["ann", "bob", "cy", "dan", "eve"]).await;

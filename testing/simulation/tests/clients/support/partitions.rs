@@ -64,6 +64,11 @@ impl Service {
         self.lost.get().is_some_and(|(lost, _)| *lost == site)
     }
 
+    /// An operator evicts a gateway that is still running.
+    pub(crate) async fn evict(&self, site: usize) {
+        self.world.admin(NODE).evict_gateway(self.world.stores()[site].gateway_id()).await.unwrap();
+    }
+
     /// An operator tells the cluster not to wait for the lost gateway any longer.
     pub(crate) async fn evict_lost(&self) {
         if let Some((_, gateway)) = self.lost.get() {
