@@ -117,10 +117,15 @@ async fn delete_after_a_failure(service: &Service, is_plain: bool, is_answered: 
         if ending == RetryDeletion {
             own.delete_message(&items(own).pop().unwrap().id).await.unwrap();
         }
-        ann.remove(&["author"]).await.unwrap();
+        // A post that the site has confirmed fails only by a ban.
+        if is_answered { ann.set_role("author", Role::Banned).await } else { ann.remove(&["author"]).await }
+            .unwrap();
         author.move_to(0);
         author.sync(&id).await.unwrap();
         heal(service, &id, &members).await;
+        if is_answered {
+            ann.set_role("author", Role::Member).await.unwrap();
+        }
         if ending == DeleteWhileRemoved {
             own.delete_message(&items(own).pop().unwrap().id).await.unwrap();
         }

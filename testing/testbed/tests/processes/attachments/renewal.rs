@@ -1,7 +1,10 @@
 //! A post never leaves with a file that has expired, and nobody but its owner keeps a file alive.
 
 use links::{Cut, Quality};
-use mls_client::app::{ErrorReason, GroupStatus, NewFile, Post};
+use mls_client::{
+    Role,
+    app::{ErrorReason, GroupStatus, NewFile, Post},
+};
 use testbed::ship::{Line, SATELLITE, Ship, ShipOptions};
 
 use super::*;
@@ -85,7 +88,7 @@ async fn a_post_that_a_site_had_accepted_is_retried_only_while_its_file_exists()
     his.send("aboard").await.unwrap();
     until("an empty backlog", async || ship.backlog().await.unwrap() == 0).await;
     ship.line.cut(Cut::Reset).unwrap();
-    hers.remove(&["bob"]).await.unwrap();
+    hers.set_role("bob", Role::Banned).await.unwrap();
     let file = || vec![NewFile::new("file", "", "")];
     let posts @ [kept, gone, forwarded] = &[
         his.post_files("", file()).await.unwrap(),
@@ -100,6 +103,7 @@ async fn a_post_that_a_site_had_accepted_is_retried_only_while_its_file_exists()
         fs::remove_file(gateway.data_dir().join("attachments/files").join(&item(gone).attachments[0].hash))
             .unwrap();
     }
+    hers.set_role("bob", Role::Member).await.unwrap();
     hers.invite(&["bob"]).await.unwrap();
     until("Bob's return", async || his.state().unwrap().status == GroupStatus::Member).await;
 
