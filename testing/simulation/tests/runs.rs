@@ -257,6 +257,11 @@ fn of_conflicting_decisions_aboard_and_ashore_the_more_restrictive_holds() {
 }
 
 #[test]
+fn a_phone_that_was_replaced_under_its_name_aboard_gets_its_leaf_ashore() {
+    arrives("newcomers", "23");
+}
+
+#[test]
 fn nobody_repeats_the_addition_of_an_inviter_who_has_lost_the_right() {
     arrives("newcomers", "3");
 }

@@ -259,7 +259,11 @@ impl Voyage {
             }
             let members = match ashore {
                 Ashore::Nothing | Ashore::Commit => vec![&ada, &kim, &spare, &new, &pat],
-                Ashore::Conflicts => vec![&ada, &kim, &spare, &new, &pat, &twice],
+                // The revocation ends only the stolen device's part of the invitation.
+                Ashore::Conflicts => {
+                    let on_land = tablets.iter().map(|(_, on_land)| on_land);
+                    [&ada, &kim, &spare, &new, &pat, &twice, &owner].into_iter().chain(on_land).collect()
+                }
                 Ashore::RightLost => vec![&ada, &kim, &spare],
             };
             self.until("the members of the crew's group", || unsettled(&crew, &members)).await?;
@@ -300,6 +304,9 @@ impl Voyage {
         );
         ensure!(home.blocked().await? == [shy.id().clone()], "the block has not come ashore");
 
+        let warning =
+            ada.notices(&crew)?.into_iter().find(|notice| matches!(notice, Notice::Overstepped { .. }));
+        ensure!(warning.is_none(), "ada is warned of an honest change: {warning:?}");
         let is_withdrawn = |notice: &Notice| matches!(notice, Notice::InvitationWithdrawn { .. });
         if ashore == Ashore::RightLost {
             ensure!(
@@ -318,11 +325,9 @@ impl Voyage {
             );
             let failed: BTreeSet<_> =
                 kim.take_failed_changes()?.into_iter().map(|failed| failed.change.subject).collect();
-            // Another member may have repeated that addition before the site knew of the revocation.
-            let is_thief = |notice: &Notice| matches!(notice, Notice::RemovedAsGone { member, .. } if member == thief.id().as_bytes());
-            let thief_is_reported = failed.contains("oli;device=stolen") || kim.was_told(&crew, is_thief);
+            let is_shy = |notice: &Notice| matches!(notice, Notice::InvitationWithdrawn { member } if member == b"shy");
             ensure!(
-                thief_is_reported && failed.len() <= 3 && failed.contains("banned") && failed.contains("shy"),
+                failed.iter().eq(["banned"]) && kim.was_told(&crew, is_shy),
                 "kim is told of the failures {failed:?}"
             );
             ensure!(

@@ -73,9 +73,11 @@ impl GroupDriver<'_> {
                 let key = key_package.leaf_node().signature_key().as_slice();
                 let leaves: Vec<_> =
                     members.iter().filter(|(_, member)| *member == id.0).map(|(leaf, _)| *leaf).collect();
-                let is_awaited = draft.repairs.is_some() && work.fork.repairs.add.contains(id);
-                let is_new = people.contains(person_of(&id.0))
-                    && common::seats(mls, &id.0).iter().all(|seat| seat.signature_key != key);
+                let has_leaf = common::seats(mls, &id.0).iter().any(|seat| seat.signature_key == key);
+                let is_awaited = draft.repairs.is_some()
+                    && work.fork.repairs.add.contains(id)
+                    && (!has_leaf || draft.intent.remove.contains(id));
+                let is_new = people.contains(person_of(&id.0)) && !has_leaf;
                 if !(is_awaited || is_new) || !joins_demls(&key_package) || is_excluded(id, key) {
                     continue;
                 }

@@ -118,7 +118,10 @@ impl<'a> Commit<'a> {
 
     /// Any member may move the tree towards this roster.
     pub(super) fn repair_towards(&mut self, roster: Arc<Replica>) {
-        self.mark_due(devices(self.mls).filter(|(_, device)| roster.excludes(device)).map(|(leaf, _)| leaf));
+        // The committer's gateway may not have known that the committer is out.
+        let excluded = devices(self.mls).filter(|(_, device)| roster.excludes(device)).map(|(leaf, _)| leaf);
+        let others: Vec<_> = excluded.filter(|leaf| self.effect.origin != Origin::Leaf(leaf.u32())).collect();
+        self.mark_due(others);
         self.roster = Some(roster);
     }
 

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use group_log::{ClientId, merge::Replica};
+use group_log::{
+    ClientId,
+    merge::{Device, Replica},
+};
 use openmls::prelude::{LeafNodeIndex, MlsGroup};
 
 use super::work::BranchWork;
@@ -46,9 +49,11 @@ impl BranchWork<'_> {
             let proposed = proposed_for_removal(mls);
             let surplus: Vec<_> =
                 excluded.iter().filter(|(leaf, _)| !proposed.contains(leaf)).map(|(_, of)| of).collect();
-            let present = admitted
-                .iter()
-                .filter(|(leaf, of)| *leaf == mls.own_leaf_index() || !owed.contains(of.client().as_bytes()));
+            // A leaf with another key belongs to an earlier device of that name.
+            let is_awaited =
+                |of: &Device| outlook.awaited().contains(of) && !owed.contains(of.client().as_bytes());
+            let present =
+                admitted.iter().filter(|(leaf, of)| *leaf == mls.own_leaf_index() || is_awaited(of));
             let present: BTreeSet<_> = present.map(|(_, device)| device.client()).collect();
             let missing: BTreeSet<_> =
                 outlook.awaited().iter().map(|of| of.client()).filter(|id| !present.contains(id)).collect();
