@@ -1,4 +1,4 @@
-//! What the roster has made of this person's changes. An app is told of each one that does not count.
+//! Reports to the app each change by this person that the roster has refused or overridden.
 
 use std::collections::BTreeSet;
 
