@@ -1,7 +1,7 @@
 //! Reports a group's queue to the cluster: in the order of arrival, one part at a time, and each part until it is answered.
 //!
 //! A site reports its handshakes apart from that, and at once. So a removal does not wait behind a month of messages, and the cluster decides
-//! about a branch before its messages come.
+//! about a branch before its messages come. Any other gateway does so only behind a message that [has to wait](EarlierCommits).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +11,7 @@ use concordat_proto::{
 };
 use group_log::{
     EntryKind,
-    fork::{BranchEntry, Command, Mode, Report, ReportPart},
+    fork::{BranchEntry, Command, EarlierCommits, Mode, Report, ReportPart},
     limits::MAX_REPORT_BYTES,
 };
 use prost::Message;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     fitting::{FRAMING_BYTES, divide},
-    group::Group,
+    group::{Core, Group},
     reporting::unexpected,
     status::Status,
 };
@@ -190,7 +190,8 @@ impl Lane<'_> {
             // The handshake at the front goes first, in its own lane.
             nothing => {
                 turn.into_iter().for_each(|turn| turn.unused());
-                return nothing.map(|_| Step::Idle(None)).map_err(Into::into);
+                nothing?;
+                return if group.is_site() { Ok(Step::Idle(None)) } else { self.report_handshakes().await };
             }
         };
         let bytes = part.bytes();
@@ -223,21 +224,38 @@ impl Lane<'_> {
     /// The part that begins at the arrival number `from`, where the next one begins, and whether the cluster need not wait for more.
     async fn next_part(&self, from: u64) -> Result<(ReportPart, u64, bool), StoreError> {
         let (group, mut part) = (self.group, ReportPart::new(self.part_bytes()));
-        let (from, end, is_site_complete) = {
-            let backlog = &group.core.lock().await.backlog;
+        let (from, end, is_site_complete, commits) = {
+            let Core { backlog, tree, .. } = &*group.core.lock().await;
             let from = from.max(backlog.front);
             // A site's message waits until the log has the handshakes before it. In a collection, a later one could overtake it.
             let undecided = backlog.handshakes.range(from..).next().filter(|_| group.is_site());
             let end = undecided.map_or(backlog.next, |(arrival, _)| *arrival);
+            let commits =
+                backlog.handshakes.iter().filter(|_| !group.is_site()).filter_map(|(arrival, id)| {
+                    tree.get(id)
+                        .filter(|entry| entry.is_commit())
+                        .map(|commit| (*arrival, commit.parent, id.as_state()))
+                });
             // Messages do not change which branch wins.
-            (from, end, group.is_site().then(|| backlog.unsent_handshakes().next().is_none()))
+            (
+                from,
+                end,
+                group.is_site().then(|| backlog.unsent_handshakes().next().is_none()),
+                Vec::from_iter(commits),
+            )
         };
+        let (mut commits, mut earlier) = (commits.into_iter().peekable(), EarlierCommits::default());
         for queued in group.rows.queue(from) {
             let queued = queued?;
             if queued.arrival >= end {
                 break;
             }
-            if !part.push(&group.rows, &queued.entry)? {
+            while let Some((_, parent, state)) = commits.next_if(|(arrival, ..)| *arrival < queued.arrival) {
+                earlier.push(parent, state);
+            }
+            let waits = queued.entry.content.kind() == EntryKind::Application
+                && earlier.hold_back(&queued.entry.parent);
+            if waits || !part.push(&group.rows, &queued.entry)? {
                 return Ok((part, queued.arrival, is_site_complete.unwrap_or(false)));
             }
         }

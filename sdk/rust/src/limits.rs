@@ -345,6 +345,10 @@ pub(crate) const MAX_DEPARTURES: u32 = 4096;
 pub(crate) const MAX_BACKLOG_MESSAGES: usize = 8192;
 /// Devices with such a list, in one removal and in one group.
 pub(crate) const MAX_BACKLOGS: usize = 256;
+/// Undecided messages that one commit lists as predecessors. The list takes 64 KiB then.
+pub(crate) const MAX_PREDECESSORS: usize = 8192;
+/// Positions that such lists have reserved in one group.
+pub(crate) const MAX_RESERVATIONS: u32 = MAX_STORED_MESSAGES as u32;
 /// Messages that one call returns for notifications: the newest.
 pub const MAX_NOTIFICATIONS: usize = 100;
 /// Longest search query, in bytes.

@@ -187,6 +187,11 @@ fn late_messages_are_sent_again_over_a_line_with_a_long_round_trip() {
 }
 
 #[test]
+fn a_member_who_moves_between_two_offline_sites_overtakes_no_message() {
+    arrives("any", "799195970");
+}
+
+#[test]
 fn a_site_goes_on_with_a_group_that_was_quiet_for_days() {
     arrives("quiet", "1");
 }

@@ -33,6 +33,6 @@ pub use self::{
     register::{MAX_CONCURRENT_WRITES, Register},
     replica::{AuthorDevice, Outcome, Replica},
     roster::{MAX_EXCLUDED_DEVICES, MAX_OBSOLETE_REGISTERS, Roster},
-    statement::{SignedStatement, Statement, split_authenticated_data},
+    statement::{SignedStatement, Statement, authenticated_data_without_statement, split_authenticated_data},
     tree::Tree,
 };

@@ -70,6 +70,11 @@ impl SignedStatement {
     }
 }
 
+/// Returns the `authenticated_data` that has only these other fields of the protobuf message.
+pub fn authenticated_data_without_statement(other_fields: &[u8]) -> Vec<u8> {
+    [PREFIX, other_fields].concat()
+}
+
 /// Splits `authenticated_data` into its statement, which may be empty, and the other fields. `None` if it has another form.
 pub fn split_authenticated_data(data: &[u8]) -> Option<(&[u8], &[u8])> {
     let fields = data.strip_prefix(PREFIX)?;

@@ -16,6 +16,7 @@ pub(crate) mod muting;
 pub(crate) mod name;
 mod outcome;
 mod place;
+pub(crate) mod predecessors;
 mod progress;
 mod roster;
 mod store_error;

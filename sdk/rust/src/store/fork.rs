@@ -46,6 +46,9 @@ pub struct ForkRecord {
     /// Which undecided entries a gateway is known to have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) uploaded: Option<Uploaded>,
+    /// The next message waits for a commit that lists the undecided messages up to this arrival number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) list_up_to: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_sent: Option<LastSent>,
     /// The last Welcome from a branch that this client has used.
@@ -219,6 +222,7 @@ impl ForkRecord {
     pub(crate) fn note_sent(&mut self, state: StateId, entry: EntryId) {
         let seq = self.last_sent_in(&state).map_or(0, |last| last.seq);
         self.last_sent = Some(LastSent { state: state.0, entry: entry.0, seq });
+        self.list_up_to = None;
     }
 
     /// The log has an own message as entry `seq`.

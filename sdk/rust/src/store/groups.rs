@@ -116,6 +116,7 @@ pub(crate) fn delete_state(db: &Connection, group: &GroupId) -> Result<(), Store
         "demls_records",
         "branch_entries",
         "late_messages",
+        "reservations",
         "group_names",
         "notices",
     ] {

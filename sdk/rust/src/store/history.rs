@@ -1,8 +1,8 @@
-//! The order of a group's messages. It is the order of the log, so all members agree on it; undecided messages come last.
+//! The order of a group's messages. It follows from the log, so all members agree on it; undecided messages come last.
 
 use std::collections::BTreeSet;
 
-use group_log::GroupId;
+use group_log::{GroupId, limits::MAX_MARK_IDS};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
@@ -11,9 +11,9 @@ use super::{
 };
 use crate::model::{MessageId, Place, StoreError, timeline::Kind};
 
-/// Ranks for one entry of the log: more than a mark has ids.
+/// Ranks for one entry of the log: those of a mark's ids, those that the next entry reserves, and an estimate.
 const SLOTS: i64 = 2048;
-const _: () = assert!(group_log::limits::MAX_MARK_IDS < SLOTS as usize);
+const _: () = assert!(2 * MAX_MARK_IDS <= SLOTS as usize);
 
 /// Where a message stands in the history. Messages of equal rank are ordered by their numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +25,11 @@ impl Rank {
     /// At `index` in the log entry that has this [number](super::GroupRecord::message_number).
     pub(crate) fn at(number: u64, index: usize) -> Rank {
         Rank(Rank::after(number).0 - (SLOTS - 1) + index.min(SLOTS as usize - 2) as i64)
+    }
+
+    /// Between that entry and the previous one. Messages beyond the last slot share it.
+    pub(super) fn before(number: u64, index: usize) -> Rank {
+        Rank::at(number.saturating_sub(1), MAX_MARK_IDS.saturating_add(index))
     }
 
     /// Behind all messages of that entry: an estimate, for a message whose exact place is unknown.
@@ -140,17 +145,20 @@ pub(crate) fn settle_unseen(
     Ok(numbers)
 }
 
-/// The senders and epochs of the decided messages behind `rank`.
+/// The senders and epochs of the messages that the log has recorded after its entry `log_seq`, which ends at `rank`.
 pub(crate) fn senders_after(
     db: &Connection,
     group: &GroupId,
+    log_seq: u64,
     rank: Rank,
 ) -> Result<BTreeSet<(Vec<u8>, u64)>, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT DISTINCT sender, epoch FROM messages INDEXED BY messages_by_position
-         WHERE group_id = ?1 AND position > ?2 AND position < ?3 AND seq > 0",
+        "SELECT sender, epoch FROM messages INDEXED BY messages_by_position
+         WHERE group_id = ?1 AND position > ?2 AND position < ?3 AND seq > 0
+         UNION SELECT sender, epoch FROM messages INDEXED BY messages_by_position
+         WHERE group_id = ?1 AND position IN (SELECT position FROM reservations WHERE group_id = ?1) AND log_seq > ?4 AND seq > 0",
     )?;
-    let range = params![group.as_bytes(), rank.0, Rank::UNDECIDED.0];
+    let range = params![group.as_bytes(), rank.0, Rank::UNDECIDED.0, timeline::clamp(log_seq)];
     let rows = query.query_map(range, |row| Ok((row.get(0)?, row.get::<_, Uint>(1)?.0)))?;
     Ok(rows.collect::<Result<_, _>>()?)
 }

@@ -308,13 +308,14 @@ pub(crate) fn kind(db: &Connection, group: &GroupId, number: u64) -> Result<Kind
     ))
 }
 
-/// This device's messages at a position that still count, unless a removal has listed them: their numbers, and the outbox items that would send them again.
+/// The outbox item that would send the message with this position and number again, if it is this device's and still counts, unless a
+/// removal has listed it.
 pub(crate) fn own_at(
     db: &Connection,
     group: &GroupId,
-    rank: Rank,
-) -> Result<(Vec<i64>, Vec<OutboxItem>), StoreError> {
-    own_except(db, group, rank, "FALSE")
+    (rank, number): (Rank, u64),
+) -> Result<Vec<OutboxItem>, StoreError> {
+    Ok(own_except(db, group, rank, &format!("(seq != {number})"))?.1)
 }
 
 fn own_except(

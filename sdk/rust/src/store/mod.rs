@@ -47,6 +47,7 @@ pub(crate) mod pages;
 mod records;
 #[cfg(not(target_family = "wasm"))]
 mod release;
+pub(crate) mod reservations;
 pub(crate) mod rosters;
 pub(crate) mod rows;
 mod schema;

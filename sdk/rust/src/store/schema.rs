@@ -10,7 +10,7 @@ const APPLICATION_ID: i32 = 0x4343_4454;
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
 ///
 /// A script has to take the same time for any history. Those up to version 13 do not, so [`migration`](super::migration) runs them on empty tables.
-pub(super) const VERSIONS: [&str; 18] = [
+pub(super) const VERSIONS: [&str; 19] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -439,6 +439,11 @@ pub(super) const VERSIONS: [&str; 18] = [
     -- See store::rosters. A group gets its row when it is next loaded.
     CREATE TABLE rosters (group_id BLOB PRIMARY KEY, roster BLOB NOT NULL);
     ALTER TABLE departures ADD COLUMN spares_posts INTEGER NOT NULL DEFAULT 0;
+    ",
+    "
+    -- See store::reservations.
+    CREATE TABLE reservations (group_id BLOB NOT NULL, id BLOB NOT NULL, position INTEGER NOT NULL, PRIMARY KEY (group_id, id)) WITHOUT ROWID;
+    CREATE INDEX reservations_by_position ON reservations (group_id, position);
     ",
 ];
 

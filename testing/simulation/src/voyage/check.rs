@@ -6,10 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use group_log::{
-    View,
-    fork::{ForkState, ForkView, GatewayId, Item, LogEntry, Mark},
-};
+use group_log::fork::{ForkState, ForkView, GatewayId, Item, LogEntry, Mark};
 use mls_client::{Client, Error, Status, StoredMessage};
 use mls_gateway::store::GroupRows;
 use ordering_service::storage::ShardReader;
@@ -46,8 +43,6 @@ pub(super) struct Record {
     seen_removed: BTreeSet<(usize, usize)>,
     /// Members that have changed sides.
     pub moved: BTreeSet<usize>,
-    /// Those of them that have gone from one site to another.
-    site_changers: BTreeSet<usize>,
     /// Members that have rejoined by an external commit, and skipped what was sent meanwhile.
     pub rejoined: BTreeSet<usize>,
     /// A name of the group was accepted.
@@ -82,14 +77,6 @@ impl Record {
 
     pub(super) fn accept(&mut self, number: usize) {
         self.messages[number].is_accepted = true;
-    }
-
-    /// What the member has not sent yet goes to the other site, whose log may be too short for the member's backlog.
-    pub(super) fn change_sites(&mut self, member: usize) {
-        self.site_changers.insert(member);
-        for (said, message) in self.conversation.said.iter_mut().zip(&self.messages) {
-            said.may_overtake |= message.sender == member && !message.is_accepted;
-        }
     }
 
     pub(super) fn is_last_accepted(&self) -> bool {
@@ -135,17 +122,9 @@ impl Voyage {
         body.resize(bytes.max(body.len()), b'.');
         record.conversation.say(NAMES[sender].as_bytes(), body.clone(), BTreeSet::new());
         record.conversation.said[number].answers = question.and_then(|question| number_of(&question.body));
-        record.conversation.said[number].may_overtake =
-            record.site_changers.contains(&sender) && self.is_ahead_of_gateway(sender, client);
         let (site, work) = (self.site_of(sender), self.work());
         record.messages.push(Message { sender, site, is_accepted: false, hidden_from, work });
         (number, body)
-    }
-
-    fn is_ahead_of_gateway(&self, member: usize, client: &Client) -> bool {
-        let store = self.world.store(self.members[member].gateway());
-        let head = store.and_then(|store| GroupRows::new(store, self.group.clone()).head().ok()?);
-        client.group(&self.group).is_ok_and(|view| head.is_none_or(|head| head.seq < view.seq))
     }
 
     /// Whether a message of this member may wait or be refused now.

@@ -171,11 +171,7 @@ impl Voyage {
             let from = self.site_of(index);
             member.state.lock().gateway = gateway;
             if from != self.site_of(index) {
-                let mut record = self.record.lock();
-                record.moved.insert(index);
-                if from.is_some() && self.site_of(index).is_some() {
-                    record.change_sites(index);
-                }
+                self.record.lock().moved.insert(index);
             }
         }
         let is_closed = member.state.lock().is_closed;

@@ -19,6 +19,7 @@ mod kinds;
 mod large_groups;
 mod machines;
 mod new_leaves;
+mod order;
 mod people;
 mod regions;
 mod reinvitations;

@@ -27,8 +27,6 @@ pub struct Said {
     pub entitled: BTreeSet<Vec<u8>>,
     /// The index in [`Conversation::said`] of a message that the sender had read before it sent this one.
     pub answers: Option<usize>,
-    /// It went to a gateway that could not get all that its sender had read or sent, so it may appear before that.
-    pub may_overtake: bool,
 }
 
 /// A message in a member's history.
@@ -127,13 +125,7 @@ type Places = Vec<Option<usize>>;
 impl Conversation {
     /// Records a message, and returns its index.
     pub fn say(&mut self, sender: &[u8], body: impl Into<Vec<u8>>, entitled: BTreeSet<Vec<u8>>) -> usize {
-        self.said.push(Said {
-            sender: sender.to_vec(),
-            body: body.into(),
-            entitled,
-            answers: None,
-            may_overtake: false,
-        });
+        self.said.push(Said { sender: sender.to_vec(), body: body.into(), entitled, answers: None });
         self.said.len() - 1
     }
 
@@ -228,7 +220,7 @@ impl Conversation {
     fn check_causal_order(&self, member: &[u8], places: &Places, faults: &mut Vec<Fault>) {
         let mut previous = HashMap::new();
         for (index, said) in self.said.iter().enumerate().filter(|(index, _)| places[*index].is_some()) {
-            let is_shown_later = |other: &usize| !said.may_overtake && places[*other] > places[index];
+            let is_shown_later = |other: &usize| places[*other] > places[index];
             if let Some(earlier) = previous.insert(&said.sender, index).filter(is_shown_later) {
                 let (earlier, later) = (self.quote(earlier), self.quote(index));
                 faults.push(Fault::Shuffled { member: name(member), earlier, later });

@@ -16,7 +16,7 @@ use crate::{
         demls::{self, Fallback, Obstacle},
     },
     intents::{GatewayState, Step},
-    limits::{BRANCH_IDS, GAP_ATTEMPTS},
+    limits::BRANCH_IDS,
     model::CallError,
 };
 
@@ -68,7 +68,7 @@ impl GroupDriver<'_> {
     }
 
     /// Those of these entries that the gateway has, and the end of its log.
-    async fn held_by_gateway(&self, ids: &[EntryId]) -> Result<(BTreeSet<EntryId>, u64), Error> {
+    pub(super) async fn held_by_gateway(&self, ids: &[EntryId]) -> Result<(BTreeSet<EntryId>, u64), Error> {
         let (mut held, mut log_seq) = (BTreeSet::new(), 0);
         for page in ids.chunks(BRANCH_IDS) {
             let response = self.offer(page.iter().copied()).await?;
@@ -84,8 +84,6 @@ impl GroupDriver<'_> {
         let Some(fallback @ Fallback { state, .. }) = run.fallback.take() else {
             return Ok(Planned::Finished(Flow::Next));
         };
-        // The message may follow others that this gateway cannot get.
-        run.gaps = GAP_ATTEMPTS;
         if work.first_item().is_none_or(|(item, _)| !item.message.is_empty()) {
             return self.plan_message(work, None, run);
         }

@@ -1,10 +1,12 @@
 //! A message must not overtake the messages that its sender has read or sent, even at a gateway that lacks
 //! some of them.
 
-use concordat_proto::{gateway::v1::SubmitRequest, log::v1::Reason};
-use group_log::EntryId;
+use std::sync::atomic::Ordering::Relaxed;
 
-use super::GroupDriver;
+use concordat_proto::{gateway::v1::SubmitRequest, log::v1::Reason};
+use group_log::{EntryId, StateId};
+
+use super::{GroupDriver, messages::forget_encryption};
 use crate::{
     error::Error,
     groups::common::wire,
@@ -19,9 +21,18 @@ pub(super) fn is_gap(error: &CallError) -> bool {
     error.reason == Some(Reason::BranchGap) && error.facts.contains_key("lacks")
 }
 
+/// The unlisted messages that a gateway lacks.
+enum Overtaken {
+    Nothing,
+    /// The arrival number of the newest one.
+    UpTo(u64),
+    /// The gateway also lacks the state, so it refuses the message, which is then encrypted in another one.
+    InAnotherState,
+}
+
 impl GroupDriver<'_> {
     /// The submission of an item that was refused `gaps` times for a gap. The last attempt names no
-    /// predecessor, because delivery matters more than order.
+    /// predecessor, because a commit has listed those that the gateway cannot get.
     pub(super) fn submission(&self, item: &OutboxItem, gaps: u32) -> Result<SubmitRequest, Error> {
         let mut request = wire::submit_item(item);
         if item.is_message()
@@ -33,6 +44,38 @@ impl GroupDriver<'_> {
             request.after_seq = fork.last_sent_in(&item.state_id()).map_or(0, |last| last.seq);
         }
         Ok(request)
+    }
+
+    /// Whether a commit has to list undecided messages before `item`, because the log may record them later. If so, this asks for that
+    /// commit, and the item is encrypted again after it.
+    pub(super) async fn needs_list(&self, item: &OutboxItem) -> Result<bool, Error> {
+        let state = self.state();
+        if !item.is_message() || !state.may_lack_messages.swap(false, Relaxed) {
+            return Ok(false);
+        }
+        let overtaken = self.overtaken_in(item.state_id()).await;
+        state.may_lack_messages.fetch_or(!matches!(overtaken, Ok(Overtaken::Nothing)), Relaxed);
+        let Overtaken::UpTo(arrival) = overtaken? else { return Ok(false) };
+        self.with(|work| {
+            work.branching()?.fork.list_up_to = Some(arrival);
+            // A fallback state gets its commit without an intent.
+            if !self.is_gateway_behind() && work.record.stands_in() == Some(item.state_id()) {
+                work.push_intents(Origin::Upkeep, false, vec![Action::NewRatchets]);
+            }
+            forget_encryption(&mut work.outbox, item);
+            Ok(true)
+        })
+    }
+
+    async fn overtaken_in(&self, state: StateId) -> Result<Overtaken, Error> {
+        let unlisted = self.with_branches(|work| work.unlisted(&state))?;
+        let entries = unlisted.iter().map(|unlisted| unlisted.entry.id).chain([state.into()]);
+        let (held, _) = self.held_by_gateway(&Vec::from_iter(entries)).await?;
+        Ok(match unlisted.iter().rfind(|unlisted| !held.contains(&unlisted.entry.id)) {
+            None => Overtaken::Nothing,
+            Some(_) if !held.contains(&state.into()) => Overtaken::InAnotherState,
+            Some(last) => Overtaken::UpTo(last.entry.arrival),
+        })
     }
 
     /// Reacts to the `gaps`th refusal of an item for a gap.

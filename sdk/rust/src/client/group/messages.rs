@@ -187,6 +187,9 @@ impl GroupDriver<'_> {
 
     /// The step that submits the head of the outbox once.
     pub(super) async fn submit_item(&self, item: &OutboxItem, run: &mut Run) -> Result<Flow, Error> {
+        if Box::pin(self.needs_list(item)).await? {
+            return Ok(Flow::Next);
+        }
         let error = match self.transport().submit(self.submission(item, run.gaps)?).await {
             Ok(Outcome::RemoveFirst(first)) => {
                 self.catch_up(0).await?;
@@ -259,6 +262,6 @@ impl GroupDriver<'_> {
 }
 
 /// The item has to be encrypted again, unless that has happened meanwhile.
-fn forget_encryption(outbox: &mut [OutboxItem], item: &OutboxItem) {
+pub(super) fn forget_encryption(outbox: &mut [OutboxItem], item: &OutboxItem) {
     outbox.iter_mut().filter(|own| own.message == item.message).for_each(OutboxItem::forget_message);
 }

@@ -128,6 +128,8 @@ struct GroupState {
     is_unchecked: AtomicBool,
     /// The gateway lacked this client's state when it was last asked, and could not get it.
     is_gateway_behind: AtomicBool,
+    /// The last upload has left the gateway without some undecided entries.
+    may_lack_messages: AtomicBool,
 }
 
 impl GroupState {

@@ -4,7 +4,7 @@
 //! Entries are uploaded in their order of arrival, because readers keep only a few skipped keys, and a reply
 //! must follow its message.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
 
 use concordat_proto::{
     gateway::v1::{OfferBranchEntriesRequest, OfferBranchEntriesResponse, UploadBranchEntriesRequest},
@@ -29,13 +29,15 @@ impl GroupDriver<'_> {
     /// Uploads the undecided entries that the gateway lacks. If it cannot take them now, they are offered
     /// again with the next connection.
     pub(super) async fn upload_undecided(&self) -> Result<(), Error> {
-        match self.offer_all().await {
+        let is_whole = match self.offer_all().await {
             Err(Error::Call(error)) => {
                 tracing::debug!(%error, "the gateway does not take branch entries now");
-                Ok(())
+                false
             }
-            brought => brought,
-        }
+            is_whole => is_whole?,
+        };
+        self.state().may_lack_messages.store(!is_whole, Relaxed);
+        Ok(())
     }
 
     /// Whether the gateway denies the upload of a commit that leads to `state`.
@@ -60,9 +62,10 @@ impl GroupDriver<'_> {
         }
     }
 
-    async fn offer_all(&self) -> Result<(), Error> {
+    /// Returns whether the gateway has all undecided entries now.
+    async fn offer_all(&self) -> Result<bool, Error> {
         if self.with_store(|store| branch_entries::newest_undecided(store.db(), self.group, 1))?.is_empty() {
-            return Ok(());
+            return Ok(true);
         }
         let mut uploaded = self.record()?.fork.and_then(|fork| fork.uploaded);
         let (mut after, mut is_whole) = (uploaded.map_or(0, |uploaded| uploaded.arrival), true);
@@ -77,7 +80,7 @@ impl GroupDriver<'_> {
                 after = 0;
                 continue;
             }
-            let Some(last) = page.last() else { return Ok(()) };
+            let Some(last) = page.last() else { return Ok(is_whole) };
             after = last.arrival;
             is_whole &= self.upload_missing(&page, answer, &mut withholds).await?;
             if let Some(gateway) = gateway.filter(|_| is_whole) {
@@ -85,7 +88,7 @@ impl GroupDriver<'_> {
                 self.with_record(|record| record.fork.iter_mut().for_each(|fork| fork.uploaded = uploaded))?;
             }
             if page.len() < BRANCH_IDS {
-                return Ok(());
+                return Ok(is_whole);
             }
         }
     }
@@ -117,7 +120,8 @@ impl GroupDriver<'_> {
         let mut ahead = BTreeSet::new();
         if !answer.gateway_id.is_empty() {
             let end = Rank::after(self.record()?.message_number(answer.log_seq));
-            ahead = self.with_store(|store| history::senders_after(store.db(), self.group, end))?;
+            ahead =
+                self.with_store(|store| history::senders_after(store.db(), self.group, answer.log_seq, end))?;
         }
         let missing: BTreeSet<_> = answer.missing.into_iter().collect();
         let (mut entries, mut bytes, mut is_whole) = (Vec::new(), 0, true);

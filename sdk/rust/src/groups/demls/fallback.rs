@@ -93,9 +93,10 @@ impl BranchWork<'_> {
             return Err(gateway_is_behind("a removal has to build on it"));
         }
         let (known, me) = (self.knowledge(&state)?, me.as_bytes());
+        let has_list = !self.list_predecessors(&state)?.is_empty();
         self.look_at(&state, |mls| {
             let surplus = known.surplus(&Roster::of(mls), me).map_err(gateway_is_behind)?;
-            if surplus.is_empty() && !skips_keys && !mls.has_pending_proposals() {
+            if surplus.is_empty() && !skips_keys && !has_list && !mls.has_pending_proposals() {
                 return Ok(None);
             }
             let removed: BTreeSet<_> = surplus.into_iter().map(|leaf| leaf.member).collect();

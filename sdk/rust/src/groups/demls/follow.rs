@@ -15,6 +15,7 @@ use group_log::{
 use super::{
     backlog::LostCommit,
     history::Recorded,
+    predecessors::list_in,
     process::{Made, Taken},
     work::BranchWork,
 };
@@ -23,7 +24,7 @@ use crate::{
     error::Error,
     event::EventKind,
     groups::common::{leaving_clients, roles, work::authenticator},
-    model::{LeftReason, Place, Roster, SharedName, timeline::changes_of_people},
+    model::{LeftReason, Place, Roster, SharedName, predecessors, timeline::changes_of_people},
     store::{
         PendingKind, Position, Resolution, Status, Verdict, backlogs,
         branch_entries::{self, KnownEntry},
@@ -154,6 +155,7 @@ fn committed(
         return Ok(false);
     }
     work.note_backlog_of_commit(state, message, entry.seq, me)?;
+    work.reserve_positions(entry.seq, &predecessors::of(message))?;
     let known = work.node(&made.id)?.unwrap_or_else(|| made.node(me));
     let processed = known.processed || taken != Taken::NotEntitled;
     let verdict = Some(Verdict { seq: entry.seq, dead: false });
@@ -337,6 +339,15 @@ fn put_aside(
 ) -> Result<(), Error> {
     let bodies: BTreeMap<_, &BranchEntry> = entry.bodies.iter().map(|body| (body.id(), body)).collect();
     let (verdict, mut commits) = (Verdict { seq: entry.seq, dead: true }, Vec::new());
+    let mut listed = Vec::new();
+    for id in ids {
+        match bodies.get(id) {
+            Some(body) => listed.extend(list_in(body)),
+            None if work.nodes.contains_key(&id.as_state()) => listed.extend(work.kept_list(id)?),
+            None => {}
+        }
+    }
+    work.reserve_positions(entry.seq, &listed)?;
     for (index, id) in ids.iter().enumerate() {
         let kept = match bodies.contains_key(id) {
             true => None,

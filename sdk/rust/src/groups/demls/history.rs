@@ -8,6 +8,7 @@ use crate::{
     event::EventKind,
     model::{
         AnyGroupId, MessageId, Place, Roster,
+        predecessors::short,
         timeline::{Kind, Unsent, direct},
     },
     store::{
@@ -17,7 +18,7 @@ use crate::{
         late::{self, LateMessage},
         messages,
         outbox::Special,
-        rows, timeline,
+        reservations, rows, timeline,
     },
 };
 
@@ -50,13 +51,15 @@ impl Made<'_> {
 }
 
 impl BranchWork<'_> {
-    fn rank(&self, made: &Made<'_>) -> Rank {
-        match (made.place, made.index) {
-            (Place::Branch { .. }, _) => Rank::UNDECIDED,
+    fn rank(&self, made: &Made<'_>) -> Result<Rank, Error> {
+        let recorded = match (made.place, made.index) {
+            (Place::Branch { .. }, _) => return Ok(Rank::UNDECIDED),
             (Place::Canonical { seq }, _) => Rank::at(self.record.message_number(seq), 0),
             (Place::Side { seq, .. }, Some(index)) => Rank::at(self.record.message_number(seq), index),
             (Place::Side { seq, .. }, None) => Rank::after(self.record.message_number(seq)),
-        }
+        };
+        let reserved = reservations::find(self.db, &self.group, &short(&made.id))?;
+        Ok(reserved.map_or(recorded, |reserved| reserved.min(recorded)))
     }
 
     pub(super) fn has_message(&self, made: &Made<'_>) -> Result<bool, Error> {
@@ -102,7 +105,7 @@ impl BranchWork<'_> {
             Some(LateMessage { entry, seq, rank, accepted_ms, .. }) => {
                 (Place::Side { entry, seq }, rank, accepted_ms)
             }
-            None => (made.place, self.rank(made), self.accepted_ms(made.place)),
+            None => (made.place, self.rank(made)?, self.accepted_ms(made.place)),
         };
         let (seq, epoch) = (self.fork.next_message, made.epoch);
         self.fork.next_message += 1;
@@ -142,7 +145,7 @@ impl BranchWork<'_> {
         recorded: Recorded,
         is_read: bool,
     ) -> Result<(), Error> {
-        let (is_original, rank) = (made.first_entry() == made.id, self.rank(made));
+        let (is_original, rank) = (made.first_entry() == made.id, self.rank(made)?);
         let is_its_own = !is_original && history::find(self.db, &self.group, &made.own_id())?.is_some();
         let id = if is_its_own { made.own_id() } else { made.message_id() };
         let stored = history::find(self.db, &self.group, &id)?.filter(|_| rank != Rank::UNDECIDED);
@@ -166,7 +169,7 @@ impl BranchWork<'_> {
         if let Some((_, number)) = stored.filter(|(old, _)| *old >= rank) {
             let refusal = self.refusal(made)?;
             if let Some(refusal) = &refusal {
-                let (_, own) = messages::own_at(self.db, &self.group, rank)?;
+                let own = messages::own_at(self.db, &self.group, (rank, number))?;
                 self.note_failed(own, refusal);
             }
             if self.listed(made)? == Some(true) {

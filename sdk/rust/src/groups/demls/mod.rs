@@ -15,6 +15,7 @@ mod history;
 mod join;
 mod names;
 mod owed;
+mod predecessors;
 mod process;
 mod readers;
 mod repair;

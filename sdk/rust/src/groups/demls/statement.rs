@@ -102,7 +102,7 @@ impl BranchWork<'_> {
             && draft.repairs.is_none()
             && !mls.has_pending_proposals()
         {
-            return Ok(Vec::new());
+            return self.list_predecessors(&parent);
         }
         let Some(outlook) = self.outlook()? else { return Ok(flags.encode()) };
         if draft.is_decision && !added.is_empty() {
