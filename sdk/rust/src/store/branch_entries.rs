@@ -158,6 +158,8 @@ pub(crate) struct Undecided {
     /// As [`KnownEntry::epoch`].
     pub(crate) epoch: u64,
     pub(crate) is_commit: bool,
+    /// False for a message in a state that this client lacks.
+    pub(crate) processed: bool,
 }
 
 /// The first `max` undecided entries that arrived after the number `after`, in order.
@@ -196,12 +198,18 @@ fn select_undecided(
     direction: &'static str,
 ) -> Result<Vec<Undecided>, StoreError> {
     let mut query = db.prepare_cached(&format!(
-        "SELECT id, arrival, epoch, is_commit FROM branch_entries INDEXED BY undecided_entries
+        "SELECT id, arrival, epoch, is_commit, processed FROM branch_entries INDEXED BY undecided_entries
          WHERE group_id = ?1 AND seq IS NULL AND arrival > ?2 ORDER BY arrival {direction} LIMIT ?3",
     ))?;
     let rows = query.query_map(params![group.as_bytes(), signed(after)?, signed(max as u64)?], |row| {
         let (Uint(arrival), Uint(epoch)) = (row.get(1)?, row.get(2)?);
-        Ok(Undecided { id: EntryId(row.get(0)?), arrival, epoch, is_commit: row.get(3)? })
+        Ok(Undecided {
+            id: EntryId(row.get(0)?),
+            arrival,
+            epoch,
+            is_commit: row.get(3)?,
+            processed: row.get(4)?,
+        })
     })?;
     Ok(rows.collect::<Result<_, _>>()?)
 }

@@ -3,22 +3,25 @@
 //! Invariant: in the end all members show one order, in which every message follows all that its sender had read or written.
 //! `CONCORDAT_SEED` is the first seed, and `CONCORDAT_SEEDS` how many.
 
-use std::{borrow::Cow, collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
-use mls_client::GroupId;
+use mls_client::{GroupId, Options};
 use tokio::time::sleep;
 
 use crate::{
-    branches::story::{heal_and_check, is_fair, story},
-    support::{Member, SITES, Service, seed, simulate_seeds, simulate_seeds_with_a_site, texts},
+    branches::story::{at_three_sites, heal_and_check, is_fair, story, story_with},
+    support::{
+        Member, QUIET, SITES, Service, impatient, seed, simulate_seeds, simulate_seeds_with_a_site, texts,
+    },
 };
 
 const SEEDS: u64 = 8;
 /// Messages during each split.
 const STEPS: usize = 8;
+const NEWCOMER: &str = "eve";
 
-fn name(member: &Member) -> Cow<'_, str> {
-    String::from_utf8_lossy(member.id().as_bytes())
+fn name(member: &Member) -> String {
+    String::from_utf8(member.id().as_bytes().to_vec()).unwrap()
 }
 
 fn shown(member: &Member, group: &GroupId) -> Vec<String> {
@@ -26,31 +29,49 @@ fn shown(member: &Member, group: &GroupId) -> Vec<String> {
     page.into_iter().map(|message| String::from_utf8(message.body).unwrap()).collect()
 }
 
-/// What the sender of each message had read or written before it.
-#[derive(Default)]
-struct Predecessors(BTreeMap<String, Vec<String>>);
+struct Written {
+    sender: String,
+    /// What the sender had read or written before.
+    predecessors: Vec<String>,
+    /// A gateway may have accepted a copy without the sender's knowledge.
+    has_failed: bool,
+}
 
-impl Predecessors {
+/// All messages, by their texts.
+#[derive(Default)]
+struct Conversation(BTreeMap<String, Written>);
+
+impl Conversation {
     async fn send(&mut self, member: &Member, group: &GroupId) {
-        let text = self.0.len().to_string();
+        let (text, sender) = (self.0.len().to_string(), name(member));
         let waiting = member.waiting(group).unwrap().into_iter();
         let waiting = waiting.map(|message| String::from_utf8(message.body).unwrap());
-        self.0.insert(text.clone(), texts(member, group).into_iter().chain(waiting).collect());
+        let predecessors = texts(member, group).into_iter().chain(waiting).collect();
         let sent = member.send(group, text.clone()).await;
-        println!("{} sends {text}: {sent:?}", name(member));
+        println!("{sender} sends {text}: {:?}", sent.as_ref().map_err(ToString::to_string));
         assert!(sent.as_ref().err().is_none_or(is_fair), "{sent:?}");
+        self.0.insert(text, Written { sender, predecessors, has_failed: sent.is_err() });
     }
 
-    fn check(&self, members: &[Member], group: &GroupId) {
+    fn check(&self, members: &[Member], group: &GroupId, options: &Options) {
         let order = shown(&members[0], group);
         let places: BTreeMap<_, _> = order.iter().zip(0..).collect();
         assert!(places.keys().copied().eq(self.0.keys()) && order.len() == places.len(), "{order:?}");
-        for (text, earlier) in &self.0 {
-            let overtaken = earlier.iter().find(|earlier| places[earlier] > places[text]);
+        for (text, Written { sender, predecessors, .. }) in &self.0 {
+            // With private handshakes, a member can upload only its own messages.
+            let counts =
+                |earlier: &&String| !options.private_handshakes || self.0[*earlier].sender == *sender;
+            let overtaken = predecessors.iter().filter(counts).find(|earlier| places[earlier] > places[text]);
             assert_eq!(overtaken, None, "{text} comes first in {order:?}");
         }
         for member in members {
-            assert_eq!(shown(member, group), order, "{}", name(member));
+            let (mut own, mut expected) = (shown(member, group), order.clone());
+            if name(member) == NEWCOMER {
+                // She may have been unable to read the first copy.
+                own.retain(|text| !self.0[text].has_failed);
+                expected.retain(|text| own.contains(text));
+            }
+            assert_eq!(own, expected, "{}", name(member));
         }
     }
 }
@@ -69,14 +90,28 @@ fn splits(draw: impl Fn(usize) -> usize) -> Vec<Split> {
 }
 
 async fn wander(service: &Service, has_site: bool) {
-    let (members, group) = story(service, &["ann", "bob", "cy", "dan"]).await;
-    let (group, mut predecessors) = (&group, Predecessors::default());
     let draw = |choices: usize| service.rng.below(choices as u64) as usize;
+    let options = Options { private_handshakes: draw(4) == 0, ..impatient() };
+    let (mut members, group) = story_with(service, &["ann", "bob", "cy", "dan"], options.clone()).await;
+    let (group, mut conversation) = (&group, Conversation::default());
     for member in &members {
         member.sync(group).await.unwrap();
     }
+    let running = Vec::from_iter((draw(3) == 0).then(|| members[1].start()));
+    println!("private handshakes: {}, Bob runs: {}", options.private_handshakes, !running.is_empty());
     let mut is_site_connected = has_site;
-    for (parts, quorum) in splits(draw) {
+    for (round, (parts, quorum)) in splits(draw).into_iter().enumerate() {
+        if round == 1 && draw(2) == 0 {
+            println!("Eve joins");
+            let eve = service.open(NEWCOMER, 0, options.clone());
+            eve.publish_key_packages().await.unwrap();
+            members[0].move_to(0);
+            if members[0].invite(group, &[eve.id().clone()]).await.is_ok()
+                && !eve.join_waiting(QUIET).await.unwrap().is_empty()
+            {
+                members.push(eve);
+            }
+        }
         println!("the parts are {parts:?}, and the quorum is in {quorum:?}");
         service.split(&parts, quorum).await;
         if parts[SITES - 1] != 0 && std::mem::take(&mut is_site_connected) {
@@ -94,13 +129,18 @@ async fn wander(service: &Service, has_site: bool) {
                 println!("{} reads: {:?}", name(member), member.sync(group).await.map(|view| view.seq));
             }
             if draw(6) == 0 {
-                println!("{} rotates keys: {:?}", name(member), member.update(group).await);
+                println!("{} rotates keys: {:?}", name(member), member.update(group).await.ok());
             }
-            predecessors.send(member, group).await;
+            member.transport.faults().lose_answer = draw(12) == 0;
+            conversation.send(member, group).await;
+            member.transport.faults().lose_answer = false;
         }
     }
+    for running in running {
+        running.stop().await;
+    }
     heal_and_check(service, group, &members).await;
-    predecessors.check(&members, group);
+    conversation.check(&members, group, &options);
 }
 
 #[test]
@@ -111,4 +151,70 @@ fn no_message_overtakes_what_its_sender_had_read_between_ordinary_gateways() {
 #[test]
 fn no_message_overtakes_what_its_sender_had_read_with_a_site() {
     simulate_seeds_with_a_site(seed(), SEEDS, async |service| wander(service, true).await);
+}
+
+#[test]
+fn a_newcomer_who_moves_does_not_put_a_message_before_one_that_she_cannot_read() {
+    at_three_sites(async |service| {
+        let (mut members, group) = story(service, &["ann", "bob", "cy"]).await;
+        let (eve, group) = (service.open(NEWCOMER, 1, impatient()), &group);
+        eve.publish_key_packages().await.unwrap();
+        service.split(&[0, 0, 2], Some(0)).await;
+        let [ann, _, cy] = &members[..] else { unreachable!() };
+        cy.send(group, "first").await.unwrap();
+        ann.invite(group, &[eve.id().clone()]).await.unwrap();
+        eve.join_waiting(QUIET).await.unwrap();
+        service.split(&[0, 1, 2], Some(0)).await;
+        cy.move_to(1);
+        cy.sync(group).await.unwrap();
+        cy.send(group, "second").await.unwrap();
+        eve.sync(group).await.unwrap();
+        eve.move_to(0);
+        eve.send(group, "answer").await.unwrap();
+        members.push(eve);
+        heal_and_check(service, group, &members).await;
+        assert_eq!(shown(&members[3], group), ["second", "answer"]);
+        for member in &members[..3] {
+            assert_eq!(shown(member, group), ["first", "second", "answer"], "{}", name(member));
+        }
+    });
+}
+
+/// Dan carries a backlog to a gateway that lacks its state, and that gateway returns first.
+async fn carry_backlog(service: &Service, messages: usize) {
+    let (members, group) = story(service, &["ann", "bob", "cy", "dan"]).await;
+    let ([ann, bob, cy, dan], group) = (&members[..], &group) else { unreachable!() };
+    service.split(&[0, 1, 0], Some(0)).await;
+    cy.update(group).await.unwrap();
+    service.split(&[0, 1, 2], Some(0)).await;
+    let mut said = Vec::from_iter((0..messages).map(|number| number.to_string()));
+    for text in &said {
+        cy.send(group, text.clone()).await.unwrap();
+    }
+    dan.sync(group).await.unwrap();
+    dan.move_to(1);
+    for (member, text) in [(dan, "answer"), (dan, "more"), (bob, "thanks")] {
+        member.sync(group).await.unwrap();
+        member.send(group, text).await.unwrap();
+        said.push(text.into());
+    }
+    let lists = messages.div_ceil(8192) as u64;
+    assert_eq!(bob.group(group).unwrap().epoch, ann.group(group).unwrap().epoch + lists);
+    service.split(&[0, 0, 2], Some(0)).await;
+    ann.sync(group).await.unwrap();
+    assert_eq!(shown(ann, group), said[messages..]);
+    heal_and_check(service, group, &members).await;
+    for member in &members {
+        assert!(shown(member, group) == said, "{}", name(member));
+    }
+}
+
+#[test]
+fn a_backlog_takes_its_place_before_an_answer_that_reached_the_log_first() {
+    at_three_sites(async |service| carry_backlog(service, 3).await);
+}
+
+#[test]
+fn a_backlog_that_needs_two_lists_takes_its_place_too() {
+    at_three_sites(async |service| carry_backlog(service, 8200).await);
 }

@@ -58,6 +58,8 @@ pub(super) struct Run {
     jitter_until: Option<Instant>,
     /// How often the head of the outbox was refused for a gap.
     pub(super) gaps: u32,
+    /// An item, and the number of undecided entries that had arrived when the run first asked which of them the gateway lacks.
+    pub(super) known_arrivals: Option<(u64, u64)>,
     /// The item whose files were just found to be at the gateway.
     pub(super) uploaded: Option<u64>,
     /// The run ends at a post with files, and leaves its upload to another run.
@@ -125,6 +127,7 @@ impl GroupDriver<'_> {
             has_tried_closing: false,
             jitter_until: None,
             gaps: 0,
+            known_arrivals: None,
             uploaded: None,
             is_beside_upload: false,
             submitted: None,

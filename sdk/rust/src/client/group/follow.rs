@@ -290,7 +290,11 @@ impl GroupDriver<'_> {
         Ok(SubscribeRequest {
             group_id: self.group.to_bytes(),
             cursor: Some(wire::cursor(&record)),
-            known_branch_entries: known.iter().map(|entry| entry.id.to_bytes()).collect(),
+            known_branch_entries: known
+                .iter()
+                .filter(|entry| entry.processed)
+                .map(|entry| entry.id.to_bytes())
+                .collect(),
             branch_cursor,
         })
     }

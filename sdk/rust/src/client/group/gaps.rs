@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use concordat_proto::{gateway::v1::SubmitRequest, log::v1::Reason};
 use group_log::{EntryId, StateId};
 
-use super::{GroupDriver, messages::forget_encryption};
+use super::{GroupDriver, drive::Run, messages::forget_encryption};
 use crate::{
     error::Error,
     groups::common::wire,
@@ -19,15 +19,6 @@ use crate::{
 /// The gateway lacks an entry that a message names as its predecessor.
 pub(super) fn is_gap(error: &CallError) -> bool {
     error.reason == Some(Reason::BranchGap) && error.facts.contains_key("lacks")
-}
-
-/// The unlisted messages that a gateway lacks.
-enum Overtaken {
-    Nothing,
-    /// The arrival number of the newest one.
-    UpTo(u64),
-    /// The gateway also lacks the state, so it refuses the message, which is then encrypted in another one.
-    InAnotherState,
 }
 
 impl GroupDriver<'_> {
@@ -48,16 +39,25 @@ impl GroupDriver<'_> {
 
     /// Whether a commit has to list undecided messages before `item`, because the log may record them later. If so, this asks for that
     /// commit, and the item is encrypted again after it.
-    pub(super) async fn needs_list(&self, item: &OutboxItem) -> Result<bool, Error> {
-        let state = self.state();
-        if !item.is_message() || !state.may_lack_messages.swap(false, Relaxed) {
+    pub(super) async fn needs_list(&self, item: &OutboxItem, run: &mut Run) -> Result<bool, Error> {
+        let may_lack = &self.state().may_lack_messages;
+        if !item.is_message() || !may_lack.swap(false, Relaxed) {
             return Ok(false);
         }
-        let overtaken = self.overtaken_in(item.state_id()).await;
-        state.may_lack_messages.fetch_or(!matches!(overtaken, Ok(Overtaken::Nothing)), Relaxed);
-        let Overtaken::UpTo(arrival) = overtaken? else { return Ok(false) };
+        let lacked = self.unlisted_gaps(item.state_id()).await;
+        may_lack.fetch_or(lacked.as_ref().map_or(true, |(arrivals, _)| !arrivals.is_empty()), Relaxed);
+        // A gateway that lacks the state refuses the message, which is then encrypted in another one.
+        let (arrivals, true) = lacked? else { return Ok(false) };
         self.with(|work| {
-            work.branching()?.fork.list_up_to = Some(arrival);
+            let fork = &mut work.branching()?.fork;
+            // What arrives later does not precede the message, and must not put it off again and again.
+            let known =
+                run.known_arrivals.filter(|(id, _)| *id == item.id).map_or(fork.arrivals, |(_, known)| known);
+            run.known_arrivals = Some((item.id, known));
+            fork.list_up_to = arrivals.into_iter().rfind(|arrival| *arrival <= known);
+            if fork.list_up_to.is_none() {
+                return Ok(false);
+            }
             // A fallback state gets its commit without an intent.
             if !self.is_gateway_behind() && work.record.stands_in() == Some(item.state_id()) {
                 work.push_intents(Origin::Upkeep, false, vec![Action::NewRatchets]);
@@ -67,15 +67,14 @@ impl GroupDriver<'_> {
         })
     }
 
-    async fn overtaken_in(&self, state: StateId) -> Result<Overtaken, Error> {
+    /// The arrival numbers of the entries that the gateway lacks and that no list on the way to `state` covers, and whether it has that state.
+    async fn unlisted_gaps(&self, state: StateId) -> Result<(Vec<u64>, bool), Error> {
         let unlisted = self.with_branches(|work| work.unlisted(&state))?;
-        let entries = unlisted.iter().map(|unlisted| unlisted.entry.id).chain([state.into()]);
-        let (held, _) = self.held_by_gateway(&Vec::from_iter(entries)).await?;
-        Ok(match unlisted.iter().rfind(|unlisted| !held.contains(&unlisted.entry.id)) {
-            None => Overtaken::Nothing,
-            Some(_) if !held.contains(&state.into()) => Overtaken::InAnotherState,
-            Some(last) => Overtaken::UpTo(last.entry.arrival),
-        })
+        let entries = unlisted.iter().map(|unlisted| unlisted.entry);
+        let ids = Vec::from_iter(entries.clone().map(|entry| entry.id).chain([state.into()]));
+        let (held, _) = self.held_by_gateway(&ids).await?;
+        let lacked = entries.filter(|entry| !held.contains(&entry.id)).map(|entry| entry.arrival);
+        Ok((lacked.collect(), held.contains(&state.into())))
     }
 
     /// Reacts to the `gaps`th refusal of an item for a gap.

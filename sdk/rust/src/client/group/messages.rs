@@ -187,7 +187,7 @@ impl GroupDriver<'_> {
 
     /// The step that submits the head of the outbox once.
     pub(super) async fn submit_item(&self, item: &OutboxItem, run: &mut Run) -> Result<Flow, Error> {
-        if Box::pin(self.needs_list(item)).await? {
+        if Box::pin(self.needs_list(item, run)).await? {
             return Ok(Flow::Next);
         }
         let error = match self.transport().submit(self.submission(item, run.gaps)?).await {

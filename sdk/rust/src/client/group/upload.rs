@@ -117,9 +117,11 @@ impl GroupDriver<'_> {
         }
         // The gateway's log lacks earlier messages of these senders. Its readers would skip their keys, and
         // most of those would be gone when the log arrives. An older gateway does not say where its log ends.
-        let mut ahead = BTreeSet::new();
+        let (mut ahead, mut is_behind) = (BTreeSet::new(), false);
         if !answer.gateway_id.is_empty() {
-            let end = Rank::after(self.record()?.message_number(answer.log_seq));
+            let record = self.record()?;
+            let end = Rank::after(record.message_number(answer.log_seq));
+            is_behind = answer.log_seq < record.seq;
             ahead =
                 self.with_store(|store| history::senders_after(store.db(), self.group, answer.log_seq, end))?;
         }
@@ -129,7 +131,13 @@ impl GroupDriver<'_> {
             // The log may have recorded it meanwhile.
             let body = self.with_store(|store| branch_entries::body(store.db(), self.group, &known.id))?;
             let Some(entry) = body else { continue };
-            if !known.is_commit && (*withholds || ahead.contains(&(entry.author.to_vec(), known.epoch))) {
+            // The history says nothing about a state that this client lacks.
+            let skips_keys = if known.processed {
+                ahead.contains(&(entry.author.to_vec(), known.epoch))
+            } else {
+                is_behind
+            };
+            if !known.is_commit && (*withholds || skips_keys) {
                 (*withholds, is_whole) = (true, false);
                 continue;
             }

@@ -92,7 +92,12 @@ pub(crate) fn learn(
     // An entry that arrived before its parent has too low an epoch.
     let known = known.map(|known| KnownEntry { epoch: known.epoch.max(new.epoch), ..known }).unwrap_or(new);
     if taken == Taken::NotEntitled {
+        let lacks_state = known.verdict.is_none() && !work.states.contains(&entry.parent);
         work.put_node(known)?;
+        // Messages that this client can read may follow it, and must not reach another gateway without it.
+        if lacks_state && matches!(entry.content, Content::Application { .. }) {
+            work.keep_body(&id, encoded)?;
+        }
         return Ok(Learned::NotEntitled);
     }
     work.put_node(KnownEntry { processed: true, ..known })?;
