@@ -99,17 +99,18 @@ async fn wander(service: &Service, has_site: bool) {
     }
     let running = Vec::from_iter((draw(3) == 0).then(|| members[1].start()));
     println!("private handshakes: {}, Bob runs: {}", options.private_handshakes, !running.is_empty());
-    let mut is_site_connected = has_site;
+    let (mut is_site_connected, mut invitee) = (has_site, None);
     for (round, (parts, quorum)) in splits(draw).into_iter().enumerate() {
         if round == 1 && draw(2) == 0 {
             println!("Eve joins");
             let eve = service.open(NEWCOMER, 0, options.clone());
             eve.publish_key_packages().await.unwrap();
             members[0].move_to(0);
-            if members[0].invite(group, &[eve.id().clone()]).await.is_ok()
-                && !eve.join_waiting(QUIET).await.unwrap().is_empty()
-            {
-                members.push(eve);
+            let invited = members[0].invite(group, &[eve.id().clone()]).await;
+            assert!(invited.as_ref().err().is_none_or(is_fair), "{invited:?}");
+            match eve.join_waiting(QUIET).await.unwrap().is_empty() {
+                true => invitee = Some(eve),
+                false => members.push(eve),
             }
         }
         println!("the parts are {parts:?}, and the quorum is in {quorum:?}");
@@ -139,6 +140,7 @@ async fn wander(service: &Service, has_site: bool) {
     for running in running {
         running.stop().await;
     }
+    members.extend(invitee);
     heal_and_check(service, group, &members).await;
     conversation.check(&members, group, &options);
 }
