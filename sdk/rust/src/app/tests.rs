@@ -192,6 +192,21 @@ async fn a_state_of_version_18_opens_with_the_decisions_of_an_unreported_branch(
 }
 
 #[tokio::test]
+async fn a_state_of_version_19_opens_with_the_positions_of_an_unreported_backlog() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("../store/samples/version-19.state")).unwrap();
+    let app = offline(Store::open(&path).unwrap(), "ann");
+    let group = app.groups().unwrap().remove(0);
+    let texts = group.timeline(&Page::default()).unwrap().items.into_iter().map(|item| item.text);
+    assert_eq!(Vec::from_iter(texts.filter(|text| !text.is_empty())), ["answer", "more", "thanks"]);
+    let query = "SELECT count(*) FROM reservations WHERE position < (SELECT min(position) FROM messages)";
+    let reserved: rusqlite::Result<u32> =
+        app.client().with_store(|store| store.db().query_row(query, [], |row| row.get(0)));
+    assert_eq!(reserved.unwrap(), 3);
+}
+
+#[tokio::test]
 async fn deleting_a_post_that_waits_to_be_encrypted_again_cancels_its_upload_and_keeps_its_item() {
     use crate::store::outbox;
 
