@@ -22,10 +22,11 @@ pub(super) fn is_listed() -> String {
     )
 }
 
-/// Lists the messages of these senders that this device has, and that the log has not placed yet.
+/// Lists the `names` and the messages of these senders that this device has, and that the log has not placed yet.
 pub(crate) fn undecided(
     db: &Connection,
     group: &GroupId,
+    names: impl Iterator<Item = (Vec<u8>, EntryId)>,
     is_meant: impl Fn(&[u8]) -> bool,
 ) -> Result<Backlogs, StoreError> {
     let mut query = db.prepare_cached(
@@ -35,7 +36,7 @@ pub(crate) fn undecided(
     let rows = query.query_map(params![group.as_bytes(), Rank::UNDECIDED.0], |row| {
         Ok((row.get::<_, Vec<u8>>(0)?, EntryId(row.get(1)?)))
     })?;
-    let meant = rows.filter(|row| row.as_ref().map_or(true, |(sender, _)| is_meant(sender)));
+    let meant = names.map(Ok).chain(rows).filter(|row| row.as_ref().map_or(true, |(sender, _)| is_meant(sender)));
     Ok(Backlogs::new(meant.take(MAX_BACKLOG_MESSAGES).collect::<Result<Vec<_>, _>>()?))
 }
 

@@ -111,6 +111,8 @@ async fn exit_with_a_backlog(service: &Service, exit: Exit, branch_loses: bool, 
     let (members, id) = write_aboard(service, private_handshakes).await;
     let groups = handles(&members, &id);
     let [ann, _, dee, bob] = &groups[..] else { panic!() };
+    bob.rename("last words").await.unwrap();
+    dee.sync().await.unwrap();
     match exit {
         Exit::Remove => {
             dee.remove(&["bob"]).await.unwrap();
@@ -152,6 +154,9 @@ async fn exit_with_a_backlog(service: &Service, exit: Exit, branch_loses: bool, 
     for group in &groups {
         assert_eq!(texts(group), WRITTEN_ABOARD);
         assert!(items(group).iter().all(|item| item.failure.is_none()));
+    }
+    for member in &members[..3] {
+        assert_eq!(member.shared_name(&id).unwrap().as_deref(), Some("last words"));
     }
     let mut query = TimelineQuery::default();
     query.with_changes = true;
@@ -216,12 +221,14 @@ fn a_removal_ashore_spares_the_posts_aboard_but_no_edit_or_deletion() {
     simulate_with_a_site(async |service| {
         let (members, id) = write_aboard(service, false).await;
         let groups = handles(&members, &id);
+        groups[3].rename("too late").await.unwrap();
         groups[0].remove(&["bob"]).await.unwrap();
         service.heal().await;
         drain(service, &members, &id).await;
         for group in &groups {
             assert_eq!(texts(group), ONLY_POSTS);
         }
+        assert!(members[..3].iter().all(|member| member.shared_name(&id).unwrap().is_none()));
         assert!(items(&groups[3]).last().unwrap().failure.is_none());
     });
 }
@@ -233,7 +240,7 @@ async fn retire_a_device_aboard(service: &Service, signs_out: bool) -> Vec<Strin
     members.iter().for_each(|member| member.transport.faults().knows_devices = true);
     let [ann, _, phone, tablet] = &handles(&members, &id)[..] else { panic!() };
     // With roles, the removal of a revoked device lists nothing.
-    ann.set_role("cid", Role::Admin).await.unwrap();
+    ann.set_role("bob", Role::Admin).await.unwrap();
     exchange(&members, &id).await;
     // The site copies the accounts of its residents.
     sleep(Duration::from_secs(10)).await;
@@ -241,6 +248,7 @@ async fn retire_a_device_aboard(service: &Service, signs_out: bool) -> Vec<Strin
     cut(service, &[0, 0, 1]).await;
     send_ballast(phone).await;
     say(tablet, "report").await;
+    tablet.rename("renamed").await.unwrap();
     members[2..].iter().for_each(|member| member.transport.faults().has_accounts = true);
     match signs_out {
         true => members[3].sign_out().await.unwrap(),
@@ -251,6 +259,7 @@ async fn retire_a_device_aboard(service: &Service, signs_out: bool) -> Vec<Strin
     service.stable(&id).await;
     exchange(&members[..3], &id).await;
     assert_eq!((texts(phone), members[0].group(&id).unwrap().members.len()), (texts(ann), 3));
+    assert!(members[..3].iter().all(|member| member.shared_name(&id).unwrap().is_some() == signs_out));
     texts(ann)
 }
 

@@ -140,3 +140,25 @@ fn a_welcome_to_a_branch_is_ignored_if_the_client_has_blocked_its_inviter() {
         assert!(zoe.group(&group).is_err());
     });
 }
+
+#[test]
+fn an_invitee_keeps_a_welcome_whose_commit_a_disconnected_gateway_lacks() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob"]).await;
+        let zoe = service.open("zoe", 0, impatient());
+        zoe.publish_key_packages().await.unwrap();
+        service.split(&[0, 1, 0], Some(0)).await;
+        members[0].invite(&group, &[id("zoe")]).await.unwrap();
+        // The link was up for just long enough to deliver it.
+        zoe.transport.faults().welcomes.push(service.welcome("zoe"));
+        zoe.move_to(1);
+        let mut events = zoe.events();
+        let error = zoe.join_waiting(QUIET).await.unwrap_err();
+        assert!(error.is_temporary(), "{error}");
+        assert!(zoe.transport.faults().welcomes.is_empty(), "the Welcome was tried");
+        let kinds = Vec::from_iter(std::iter::from_fn(|| events.try_recv().ok()).map(|event| event.kind));
+        assert!(!kinds.iter().any(|kind| matches!(kind, EventKind::WelcomeUnusable { .. })), "{kinds:?}");
+        service.heal().await;
+        assert_eq!(zoe.join_waiting(QUIET).await.unwrap(), [group]);
+    });
+}

@@ -72,10 +72,14 @@ impl GroupDriver<'_> {
             }
         };
         // A DeMLS group may have no quorum to ask.
-        if wire::kind(welcome.kind)? == GroupKind::Demls
-            && let Some(entry) = read(false).await?
-        {
-            return Ok(entry);
+        if wire::kind(welcome.kind)? == GroupKind::Demls {
+            match read(false).await {
+                Ok(Some(entry)) => return Ok(entry),
+                Ok(None) => {}
+                // A gateway that lacks the commit takes this client for a stranger, so only a quorum can refuse it.
+                Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) => {}
+                Err(error) => return Err(error),
+            }
         }
         read(true)
             .await?

@@ -51,18 +51,26 @@ impl LostCommit {
 impl BranchWork<'_> {
     /// What this client's proposal to leave lists.
     pub(super) fn backlog_to_leave(&self, me: &ClientId) -> Result<Backlogs, Error> {
-        Ok(backlogs::undecided(self.db, &self.group, |sender| self.may_list(me, sender))?)
+        self.undecided_of(me, |sender| self.may_list(me, sender))
     }
 
     /// What a commit lists. If it repeats an owed removal, the lost commit has done that.
-    pub(super) fn backlog_to_remove(&self, plan: &Plan) -> Result<Backlogs, Error> {
+    pub(super) fn backlog_to_remove(&self, plan: &Plan, me: &ClientId) -> Result<Backlogs, Error> {
         let is_owed = |member: &[u8]| self.fork.owed.iter().any(|owed| owed.member.0 == member);
         let removed = plan.removed.values().map(Vec::as_slice);
         let removed: BTreeSet<_> = removed.filter(|member| !is_owed(member) && !plan.bans(member)).collect();
         if removed.is_empty() {
             return Ok(Backlogs::default());
         }
-        Ok(backlogs::undecided(self.db, &self.group, |sender| removed.contains(sender))?)
+        self.undecided_of(me, |sender| removed.contains(sender))
+    }
+
+    fn undecided_of(&self, me: &ClientId, is_meant: impl Fn(&[u8]) -> bool) -> Result<Backlogs, Error> {
+        let names = self.record.provisional_names.iter().map(|name| {
+            let sender = if name.sender.0.is_empty() { me.as_bytes() } else { &name.sender.0 };
+            (sender.to_vec(), EntryId(name.entry))
+        });
+        Ok(backlogs::undecided(self.db, &self.group, names, is_meant)?)
     }
 
     /// In a direct conversation, the person who leaves also confirms what has arrived from the other one.

@@ -54,7 +54,7 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
     let entry = &followed.entry;
     let at = work.verify(entry)?;
     work.start_roster()?;
-    let recorded = Recorded { is_late: false, accepted_ms: followed.accepted_ms };
+    let recorded = Recorded { accepted_ms: followed.accepted_ms, ..Recorded::default() };
     match &entry.item {
         Item::Content(Content::Create(create)) => created(work, entry, &create.group_info)?,
         Item::Content(content @ Content::Commit(commit)) => {
@@ -64,10 +64,11 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
             }
         }
         Item::Content(content @ (Content::Proposal { message } | Content::Application { message })) => {
+            let author_device = followed.author_device(0);
             if let Some(author) = &entry.author {
-                work.note_author_device(author, followed.author_device(0))?;
+                work.note_author_device(author, author_device)?;
             }
-            said(work, entry, content, message, me)?;
+            said(work, entry, (content, message), Recorded { author_device, ..Recorded::default() }, me)?;
         }
         Item::Content(Content::PolicyChange { policy, turns: _ }) => policy_changed(work, *policy),
         Item::Content(Content::Close) => {
@@ -266,8 +267,8 @@ fn resolve_pending(work: &mut BranchWork<'_>, state: StateId, at: Position, seq:
 fn said(
     work: &mut BranchWork<'_>,
     entry: &LogEntry,
-    content: &Content,
-    message: &[u8],
+    (content, message): (&Content, &[u8]),
+    recorded: Recorded,
     me: &ClientId,
 ) -> Result<(), Error> {
     let id = entry_id(&entry.state_id, content);
@@ -281,7 +282,7 @@ fn said(
         place: Place::Canonical { seq: entry.seq },
         index: None,
     };
-    decide(work, &made, message, Verdict { seq: entry.seq, dead: false }, Recorded::default(), me)?;
+    decide(work, &made, message, Verdict { seq: entry.seq, dead: false }, recorded, me)?;
     work.fold_proposed(entry.seq, &id, me);
     Ok(())
 }
@@ -322,7 +323,7 @@ pub(super) fn conclude(
 ) -> Result<(), Error> {
     match made.content {
         Content::Application { message } if Flags::of(message).has(Flags::NAME) => {
-            work.judge_name(made, recorded.is_late, name, me)
+            work.judge_name(made, recorded, name, me)
         }
         Content::Application { .. } => work.settle_message(made, recorded, is_read),
         _ => Ok(()),
@@ -361,7 +362,7 @@ fn put_aside(
             work.note_author_device(&body.author, author)?;
         }
         match body {
-            Some(body) => lost(work, (index, *id), body, verdict, recorded, me)?,
+            Some(body) => lost(work, (index, *id), body, verdict, Recorded { author_device: author, ..recorded }, me)?,
             None => lost_without_body(work, id, verdict)?,
         }
         work.fold_lost(entry.seq, (*id, body), author, me)?;

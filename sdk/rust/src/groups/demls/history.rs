@@ -1,6 +1,6 @@
 //! Messages in the history: each once, however often it was sent, and in the place that the log gives it.
 
-use group_log::{ClientId, Content, EntryId, StateId, flags, person::person_of};
+use group_log::{ClientId, Content, EntryId, StateId, flags, merge::AuthorDevice, person::person_of};
 
 use super::{process::Made, work::BranchWork};
 use crate::{
@@ -28,6 +28,7 @@ pub(super) struct Recorded {
     pub(super) is_late: bool,
     /// 0 if that is not known.
     pub(super) accepted_ms: u64,
+    pub(super) author_device: AuthorDevice,
 }
 
 impl Made<'_> {

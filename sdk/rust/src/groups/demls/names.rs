@@ -1,8 +1,8 @@
 //! The shared name in a group with branches: provisional when it is read, and judged by the head when the log records it.
 
-use group_log::{ClientId, roles::Roles};
+use group_log::{ClientId, merge::{Act, AuthorDevice, Person}, roles::Roles};
 
-use super::{process::Made, work::BranchWork};
+use super::{history::Recorded, process::Made, work::BranchWork};
 use crate::{
     error::Error,
     groups::common::{
@@ -48,11 +48,20 @@ impl BranchWork<'_> {
         Ok(is_in && may_name(outlook.roster().roles(), sender))
     }
 
+    /// Whether a name counts behind the removal of its sender: the removal has [listed](super::backlog) it, or the device has only signed out.
+    fn outlasts_departure(&self, made: &Made<'_>, recorded: Recorded, sender: &[u8]) -> Result<bool, Error> {
+        let Some(log) = self.decided_roster().filter(|_| !self.is_banned(sender)) else { return Ok(false) };
+        let is_permitted = may_name(log.roster().roles(), sender);
+        let has_signed_out = recorded.author_device == AuthorDevice::RetiredAfterwards
+            && Person::named(sender).is_some_and(|person| log.holds(&Act::Invite(person)));
+        Ok((has_signed_out && is_permitted) || self.listed(made)?.is_some_and(|was_admin| was_admin || is_permitted))
+    }
+
     /// The log has recorded an entry that may hold a provisional name. `before` was shown until the log's entry was read.
     pub(super) fn judge_name(
         &mut self,
         made: &Made<'_>,
-        is_late: bool,
+        recorded: Recorded,
         before: Option<SharedName>,
         me: &ClientId,
     ) -> Result<(), Error> {
@@ -67,8 +76,9 @@ impl BranchWork<'_> {
                     holds: (members.ids().contains(sender)
                         && may_name(roles.as_ref(), sender)
                         && !self.is_banned(sender))
-                        || self.awaits_right_to_name(sender)?,
-                    is_missed: is_late || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
+                        || self.awaits_right_to_name(sender)?
+                        || (!members.ids().contains(sender) && self.outlasts_departure(made, recorded, sender)?),
+                    is_missed: recorded.is_late || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
                     may_retell: may_name(roles.as_ref(), me.as_bytes()),
                 }
             }

@@ -104,7 +104,7 @@ pub(crate) fn answered(
     }
     if is_read {
         // The log will not tell again what was read already.
-        conclude(work, &made, Recorded { is_late, accepted_ms: 0 }, true, before, me)?;
+        conclude(work, &made, Recorded { is_late, ..Recorded::default() }, true, before, me)?;
     }
     Ok(())
 }
