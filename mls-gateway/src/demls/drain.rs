@@ -1,7 +1,7 @@
 //! Reports a group's queue to the cluster: in the order of arrival, one part at a time, and each part until it is answered.
 //!
 //! A site reports its handshakes apart from that, and at once. So a removal does not wait behind a month of messages, and the cluster decides
-//! about a branch before its messages come. Any other gateway does so only behind a message that [has to wait](EarlierCommits).
+//! about a branch before its messages come.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -187,11 +187,11 @@ impl Lane<'_> {
         let (max_bytes, built) = (self.part_bytes(), self.next_part(from).await);
         let (part, next, is_all) = match built {
             Ok((part, next, is_all)) if next > from => (part, next, is_all),
-            // The handshake at the front goes first, in its own lane.
+            // The front waits for a handshake: one in the site's other lane, or one that the cluster has to decide.
             nothing => {
                 turn.into_iter().for_each(|turn| turn.unused());
                 nothing?;
-                return if group.is_site() { Ok(Step::Idle(None)) } else { self.report_handshakes().await };
+                return if group.is_site() { Ok(Step::Idle(None)) } else { self.report_nothing().await };
             }
         };
         let bytes = part.bytes();
@@ -255,7 +255,11 @@ impl Lane<'_> {
             }
             let waits = queued.entry.content.kind() == EntryKind::Application
                 && earlier.hold_back(&queued.entry.parent);
-            if waits || !part.push(&group.rows, &queued.entry)? {
+            if waits {
+                // So do the handshakes behind it, or a ban could overtake it. The cluster has to decide without them.
+                return Ok((part, queued.arrival, true));
+            }
+            if !part.push(&group.rows, &queued.entry)? {
                 return Ok((part, queued.arrival, is_site_complete.unwrap_or(false)));
             }
         }

@@ -36,7 +36,8 @@ pub(crate) fn undecided(
     let rows = query.query_map(params![group.as_bytes(), Rank::UNDECIDED.0], |row| {
         Ok((row.get::<_, Vec<u8>>(0)?, EntryId(row.get(1)?)))
     })?;
-    let meant = names.map(Ok).chain(rows).filter(|row| row.as_ref().map_or(true, |(sender, _)| is_meant(sender)));
+    let meant =
+        names.map(Ok).chain(rows).filter(|row| row.as_ref().map_or(true, |(sender, _)| is_meant(sender)));
     Ok(Backlogs::new(meant.take(MAX_BACKLOG_MESSAGES).collect::<Result<Vec<_>, _>>()?))
 }
 

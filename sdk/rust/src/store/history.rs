@@ -15,6 +15,11 @@ use crate::model::{MessageId, Place, StoreError, timeline::Kind};
 const SLOTS: i64 = 2048;
 const _: () = assert!(2 * MAX_MARK_IDS <= SLOTS as usize);
 
+/// An SQL condition: the row of `messages` stands at a reserved position, so the log may have recorded it after those that follow.
+pub(super) fn is_reserved() -> String {
+    format!("(position % {SLOTS} BETWEEN {MAX_MARK_IDS} AND {SLOTS} - 2)")
+}
+
 /// Where a message stands in the history. Messages of equal rank are ordered by their numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank(pub(super) i64);

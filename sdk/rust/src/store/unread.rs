@@ -6,7 +6,7 @@ use rusqlite::{Connection, params};
 use sha2::{Digest, Sha256};
 
 use super::{
-    conversations, effects,
+    conversations, effects, history,
     rows::{self, MERGE_KEY},
     timeline::{self, clamp},
 };
@@ -31,6 +31,9 @@ pub(crate) struct Position {
     /// When the log accepted it, or 0 if that is not known.
     #[prost(uint64, tag = 4)]
     pub(crate) time_ms: u64,
+    /// The latest such time of a message before it at a reserved position, or 0.
+    #[prost(uint64, tag = 5)]
+    pub(crate) reserved_ms: u64,
 }
 
 /// Names a group, or a stream in it, in the account's records.
@@ -93,17 +96,21 @@ pub(crate) fn take_unnotified(
     Ok(newest)
 }
 
+/// With `known_ms`, it spares the messages at reserved positions that the log has accepted after that time.
 fn clear(
     db: &Connection,
     group: &AnyGroupId,
     (position, seq): (i64, i64),
     until: i64,
+    known_ms: Option<i64>,
 ) -> Result<bool, StoreError> {
     let mut update = db.prepare_cached(&format!(
         "UPDATE messages INDEXED BY unread_messages SET is_unread = 0
-         WHERE group_id = ?1 AND is_unread AND (position, seq) <= (?2, ?3) AND {MERGE_KEY} <= ?4"
+         WHERE group_id = ?1 AND is_unread AND (position, seq) <= (?2, ?3) AND {MERGE_KEY} <= ?4
+           AND (?5 IS NULL OR NOT {} OR accepted_ms <= ?5)",
+        history::is_reserved()
     ))?;
-    Ok(update.execute(params![group.key(), position, seq, until])? > 0)
+    Ok(update.execute(params![group.key(), position, seq, until, known_ms])? > 0)
 }
 
 /// Marks the messages up to a place and a [merge key](Message::merge_key) as read on this device. Returns whether any was unread.
@@ -113,7 +120,7 @@ pub(crate) fn mark_read(
     order: (i64, i64),
     until: i64,
 ) -> Result<bool, StoreError> {
-    let has_changed = clear(db, group, order, until)?;
+    let has_changed = clear(db, group, order, until, None)?;
     if has_changed {
         conversations::set_unshared(db, group, true)?;
     }
@@ -123,22 +130,29 @@ pub(crate) fn mark_read(
 /// Applies the position that waits for its message, if that has arrived.
 pub(super) fn apply_waiting(db: &Connection, group: &AnyGroupId, stored: &[u8]) -> Result<(), StoreError> {
     let Some((id, time_ms)) = stored.split_first_chunk() else { return Ok(()) };
-    read_up_to(db, group, &MessageId(*id), time_ms.try_into().map_or(0, u64::from_be_bytes)).map(drop)
+    read_up_to(db, group, &MessageId(*id), time_ms.try_into().map_or(0, u64::from_be_bytes), 0).map(drop)
 }
 
 /// Another device has read everything up to `id`, which may not have arrived here yet. Returns whether any message was unread.
-fn read_up_to(db: &Connection, group: &AnyGroupId, id: &MessageId, time_ms: u64) -> Result<bool, StoreError> {
+fn read_up_to(
+    db: &Connection,
+    group: &AnyGroupId,
+    id: &MessageId,
+    time_ms: u64,
+    reserved_ms: u64,
+) -> Result<bool, StoreError> {
     let found = rows::find(db, group, id)?.filter(Message::is_final);
     let update = "UPDATE conversations SET read_id = ?2 WHERE group_id = ?1 AND read_id IS NOT ?2";
     let waiting = found.is_none().then(|| [&id.0[..], &time_ms.to_be_bytes()].concat());
     db.prepare_cached(update)?.execute(params![group.key(), waiting])?;
     let Some(message) = found else { return Ok(false) };
+    let known_ms = Some(clamp(time_ms.max(reserved_ms)));
     if time_ms == 0 || accepted_ms(db, &message)? <= time_ms {
-        return clear(db, group, message.order, i64::MAX);
+        return clear(db, group, message.order, i64::MAX, known_ms);
     }
     // This device has only a replay or a resend, and the person has not read what came before that copy.
     effects::update(db, &message, "is_unread = ?3", 0)?;
-    Ok(clear(db, group, message.order, clamp(time_ms) - 1)? || message.is_unread)
+    Ok(clear(db, group, message.order, clamp(time_ms) - 1, known_ms)? || message.is_unread)
 }
 
 /// 0 if it is not known.
@@ -198,7 +212,7 @@ pub(crate) fn apply(db: &Connection, positions: &[&Position]) -> Result<Vec<AnyG
             // The message may have been sent between an export and this device's join, and then never arrives.
             let imported = "UPDATE messages INDEXED BY unread_messages SET is_unread = 0 WHERE group_id = ?1 AND is_unread AND position <= ?2 AND seq < 0";
             has_changed = (db.prepare_cached(imported)?.execute(params![group.key(), read.rank])? > 0)
-                | read_up_to(db, &group, &MessageId(id), read.time_ms)?;
+                | read_up_to(db, &group, &MessageId(id), read.time_ms, read.reserved_ms)?;
         }
         if has_changed {
             changed.push(group);
@@ -221,9 +235,8 @@ pub(crate) fn positions(db: &Connection, group: &AnyGroupId) -> Result<(Vec<Posi
         let streams = query.query_map(params![group.key(), end.0, end.1, 10 * MAX_UNREAD_COUNT], |row| {
             Ok(Position {
                 key: key_of(group, Some(&row.get::<_, Vec<u8>>(0)?)),
-                id: Vec::new(),
                 rank: row.get(1)?,
-                time_ms: 0,
+                ..Position::default()
             })
         })?;
         return Ok((streams.collect::<Result<_, _>>()?, false));
@@ -243,7 +256,12 @@ pub(crate) fn positions(db: &Connection, group: &AnyGroupId) -> Result<(Vec<Posi
     // The id that older versions know, too.
     let id = rows::Rows::of(db, group)?.reference_to(&last)?.id;
     let (rank, time_ms) = (last.order.0, accepted_ms(db, &last)?);
-    Ok((vec![Position { key: key_of(group, None), id: id.0.into(), rank, time_ms }], may_move))
+    let mut query = db.prepare_cached(
+        "SELECT coalesce(max(accepted_ms), 0) FROM messages INDEXED BY messages_by_position
+         WHERE group_id = ?1 AND position IN (SELECT position FROM reservations WHERE group_id = ?1 AND position <= ?2)",
+    )?;
+    let reserved_ms = query.query_row(params![group.key(), rank], |row| row.get(0)).map(i64::unsigned_abs)?;
+    Ok((vec![Position { key: key_of(group, None), id: id.0.into(), rank, time_ms, reserved_ms }], may_move))
 }
 
 /// Whether this device's position in a group is ahead of the one in the account's record.
@@ -255,5 +273,8 @@ pub(crate) fn is_ahead(
 ) -> Result<bool, StoreError> {
     let Ok(id) = known.id[..].try_into() else { return Ok(own.rank > known.rank) };
     let held = rows::find(db, group, &MessageId(id))?;
-    Ok(own.id != known.id && own.rank >= held.map_or(known.rank, |message| message.order.0))
+    if own.id == known.id {
+        return Ok(own.reserved_ms > known.reserved_ms);
+    }
+    Ok(own.rank >= held.map_or(known.rank, |message| message.order.0))
 }

@@ -5,14 +5,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use mls_client::{GroupId, Options};
+use mls_client::{GroupId, Options, Role, app::App};
 use tokio::time::sleep;
 
 use crate::{
     branches::story::{at_three_sites, heal_and_check, is_fair, story, story_with},
     support::{
         Member, QUIET, SITES, Service, impatient, seed, simulate_seeds, simulate_seeds_with_a_site, texts,
+        until,
     },
+    timelines::{self, handles, running},
 };
 
 const SEEDS: u64 = 8;
@@ -219,4 +221,83 @@ fn a_backlog_takes_its_place_before_an_answer_that_reached_the_log_first() {
 #[test]
 fn a_backlog_that_needs_two_lists_takes_its_place_too() {
     at_three_sites(async |service| carry_backlog(service, 8200).await);
+}
+
+#[test]
+fn a_backlog_that_arrives_before_a_read_answer_is_unread_until_one_device_reads_it() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy", "dan"]).await;
+        let ([ann, _, cy, dan], group) = (&members[..], &group) else { unreachable!() };
+        let apps = [running(service, "eve;device=1", 0).await, running(service, "eve;device=2", 0).await];
+        ann.invite(group, &apps.each_ref().map(|app| app.client().id().clone())).await.unwrap();
+        service.stable(group).await;
+        service.split(&[0, 1, 0], Some(0)).await;
+        cy.update(group).await.unwrap();
+        service.split(&[0, 1, 2], Some(0)).await;
+        cy.send(group, "question").await.unwrap();
+        dan.sync(group).await.unwrap();
+        dan.move_to(1);
+        dan.send(group, "answer").await.unwrap();
+
+        let unread = |app: &App| app.conversations().unwrap().iter().map(|of| of.unread).sum::<u32>();
+        let mut to_read = "the answer";
+        for parts in [[0, 0, 2], [0, 0, 0]] {
+            service.split(&parts, Some(0)).await;
+            // Time for the earlier position to be applied again.
+            sleep(Duration::from_secs(10)).await;
+            for app in &apps {
+                app.sync().await.unwrap();
+            }
+            assert_eq!(apps.each_ref().map(unread), [1, 1], "{to_read}");
+            apps[0].handle(group.into()).mark_read(None).unwrap();
+            until("the other device follows", || apps.each_ref().map(unread) == [0, 0]).await;
+            to_read = "the question";
+        }
+        assert_eq!(timelines::texts(&apps[1].handle(group.into())), ["question", "answer"]);
+    });
+}
+
+#[test]
+fn a_ban_does_not_overtake_a_post_at_a_gateway_with_competing_branches() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy", "dan"]).await;
+        let ([ann, bob, cy, dan], group) = (&members[..], &group) else { unreachable!() };
+        ann.set_role(group, dan.id(), Role::Admin).await.unwrap();
+        service.stable(group).await;
+        service.split(&[0, 1, 2], Some(0)).await;
+        for member in [bob, cy, dan] {
+            member.sync(group).await.unwrap();
+            member.update(group).await.unwrap();
+        }
+        bob.move_to(2);
+        bob.sync(group).await.unwrap();
+        cy.send(group, "before the ban").await.unwrap();
+        dan.sync(group).await.unwrap();
+        dan.set_role(group, cy.id(), Role::Banned).await.unwrap();
+        service.split(&[0, 1, 0], Some(0)).await;
+        heal_and_check(service, group, &members).await;
+        assert_eq!(ann.group(group).unwrap().members.len(), 3);
+        assert_eq!(timelines::texts(&handles(&members, group)[0]), ["before the ban"]);
+    });
+}
+
+#[test]
+fn a_member_who_withholds_messages_uploads_the_proposal_that_its_commit_needs() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy", "dan", "fay"]).await;
+        let ([_, bob, cy, dan, fay], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 1, 0], Some(0)).await;
+        cy.send(group, "in the log").await.unwrap();
+        service.split(&[0, 1, 2], Some(0)).await;
+        cy.send(group, "question").await.unwrap();
+        fay.leave(group).await.unwrap();
+        dan.sync(group).await.unwrap();
+        dan.move_to(1);
+        dan.send(group, "answer").await.unwrap();
+        bob.sync(group).await.unwrap();
+        assert_eq!(shown(bob, group), ["answer"]);
+        service.split(&[0, 0, 2], Some(0)).await;
+        heal_and_check(service, group, &members).await;
+        assert_eq!(shown(bob, group), ["in the log", "question", "answer"]);
+    });
 }

@@ -90,7 +90,8 @@ impl GroupDriver<'_> {
         let record = self.record()?;
         let Some(pending) = &record.pending else { return Ok(Flow::Next) };
         let state = pending.state_id();
-        let started = run.submitted.filter(|(of, _)| *of == state).map_or_else(Instant::now, |(_, at)| at);
+        let earlier = run.submitted.filter(|(of, _)| *of == state);
+        let started = earlier.map_or_else(Instant::now, |(_, at)| at);
         run.submitted = Some((state, started));
         let answer = if pending.kind == PendingKind::Create {
             self.with(|work| {
@@ -118,6 +119,15 @@ impl GroupDriver<'_> {
             }
             Err(error) if error.reason == Some(Reason::NotYourTurn) => {
                 return Ok(Flow::Turn(error.retry_after.unwrap_or(self.options().first_pause), error));
+            }
+            // The gateway may lack a proposal that this client has read at another one.
+            Err(error)
+                if error.reason == Some(Reason::InvalidCommit)
+                    && record.may_branch()
+                    && record.proposals_pending
+                    && earlier.is_none() =>
+            {
+                Box::pin(self.upload_undecided()).await?;
             }
             Err(error) => {
                 if self.refused(pending, error).await? {

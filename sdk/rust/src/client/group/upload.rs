@@ -137,7 +137,12 @@ impl GroupDriver<'_> {
             } else {
                 is_behind
             };
-            if !known.is_commit && (*withholds || skips_keys) {
+            // A commit may have to refer to a proposal, and handshakes have keys of their own.
+            let is_message = matches!(
+                entry.content,
+                Some(pb::Content { content: Some(pb::content::Content::Application(_)) })
+            );
+            if is_message && (*withholds || skips_keys) {
                 (*withholds, is_whole) = (true, false);
                 continue;
             }

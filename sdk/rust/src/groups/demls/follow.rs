@@ -362,7 +362,9 @@ fn put_aside(
             work.note_author_device(&body.author, author)?;
         }
         match body {
-            Some(body) => lost(work, (index, *id), body, verdict, Recorded { author_device: author, ..recorded }, me)?,
+            Some(body) => {
+                lost(work, (index, *id), body, verdict, Recorded { author_device: author, ..recorded }, me)?
+            }
             None => lost_without_body(work, id, verdict)?,
         }
         work.fold_lost(entry.seq, (*id, body), author, me)?;

@@ -52,13 +52,20 @@ impl Made<'_> {
 }
 
 impl BranchWork<'_> {
-    fn rank(&self, made: &Made<'_>) -> Result<Rank, Error> {
-        let recorded = match (made.place, made.index) {
-            (Place::Branch { .. }, _) => return Ok(Rank::UNDECIDED),
+    fn recorded_rank(&self, made: &Made<'_>) -> Rank {
+        match (made.place, made.index) {
+            (Place::Branch { .. }, _) => Rank::UNDECIDED,
             (Place::Canonical { seq }, _) => Rank::at(self.record.message_number(seq), 0),
             (Place::Side { seq, .. }, Some(index)) => Rank::at(self.record.message_number(seq), index),
             (Place::Side { seq, .. }, None) => Rank::after(self.record.message_number(seq)),
-        };
+        }
+    }
+
+    fn rank(&self, made: &Made<'_>) -> Result<Rank, Error> {
+        let recorded = self.recorded_rank(made);
+        if recorded == Rank::UNDECIDED {
+            return Ok(recorded);
+        }
         let reserved = reservations::find(self.db, &self.group, &short(&made.id))?;
         Ok(reserved.map_or(recorded, |reserved| reserved.min(recorded)))
     }
@@ -167,7 +174,8 @@ impl BranchWork<'_> {
             messages::mark_for_resend(self.db, &self.group, &id)?;
         }
         // The first copy in the log decides whether the message counts.
-        if let Some((_, number)) = stored.filter(|(old, _)| *old >= rank) {
+        if let Some((_, number)) = stored.filter(|(old, _)| *old == rank || *old >= self.recorded_rank(made))
+        {
             let refusal = self.refusal(made)?;
             if let Some(refusal) = &refusal {
                 let own = messages::own_at(self.db, &self.group, (rank, number))?;

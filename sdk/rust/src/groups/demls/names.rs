@@ -1,6 +1,10 @@
 //! The shared name in a group with branches: provisional when it is read, and judged by the head when the log records it.
 
-use group_log::{ClientId, merge::{Act, AuthorDevice, Person}, roles::Roles};
+use group_log::{
+    ClientId,
+    merge::{Act, AuthorDevice, Person},
+    roles::Roles,
+};
 
 use super::{history::Recorded, process::Made, work::BranchWork};
 use crate::{
@@ -54,7 +58,8 @@ impl BranchWork<'_> {
         let is_permitted = may_name(log.roster().roles(), sender);
         let has_signed_out = recorded.author_device == AuthorDevice::RetiredAfterwards
             && Person::named(sender).is_some_and(|person| log.holds(&Act::Invite(person)));
-        Ok((has_signed_out && is_permitted) || self.listed(made)?.is_some_and(|was_admin| was_admin || is_permitted))
+        Ok((has_signed_out && is_permitted)
+            || self.listed(made)?.is_some_and(|was_admin| was_admin || is_permitted))
     }
 
     /// The log has recorded an entry that may hold a provisional name. `before` was shown until the log's entry was read.
@@ -77,7 +82,8 @@ impl BranchWork<'_> {
                         && may_name(roles.as_ref(), sender)
                         && !self.is_banned(sender))
                         || self.awaits_right_to_name(sender)?
-                        || (!members.ids().contains(sender) && self.outlasts_departure(made, recorded, sender)?),
+                        || (!members.ids().contains(sender)
+                            && self.outlasts_departure(made, recorded, sender)?),
                     is_missed: recorded.is_late || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
                     may_retell: may_name(roles.as_ref(), me.as_bytes()),
                 }
