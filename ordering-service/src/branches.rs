@@ -46,6 +46,8 @@ enum Cause {
 struct Known {
     since: Instant,
     age: Duration,
+    /// It has opened right after this node closed the group's previous one.
+    is_follow_up: bool,
 }
 
 /// What is counted in a shard now and then.
@@ -60,18 +62,26 @@ struct Counts {
 struct Collector {
     node: Arc<Node>,
     known: HashMap<(ShardId, Bytes, u64), Known>,
+    /// When this node has closed a group's collection, for [`limits::COLLECTION_FOLLOW_UP`].
+    closed: HashMap<Bytes, Instant>,
     evictions: HashMap<ShardId, Evictions>,
 }
 
 /// Keeps the shards that this node leads, until `stop`.
 pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
-    let mut collector = Collector { node: node.clone(), known: HashMap::new(), evictions: HashMap::new() };
+    let mut collector = Collector {
+        node: node.clone(),
+        known: HashMap::new(),
+        closed: HashMap::new(),
+        evictions: HashMap::new(),
+    };
     let mut looked = None::<Instant>;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             () = sleep_until(node.metronome.next(limits::COLLECTION_INTERVAL)) => {}
         }
+        collector.closed.retain(|_, at| at.elapsed() < limits::COLLECTION_FOLLOW_UP);
         let Some(shards) = node.shards.get() else { continue };
         let look = looked.is_none_or(|at| at.elapsed() >= limits::GATEWAYS_INTERVAL);
         if look {
@@ -154,19 +164,21 @@ impl Collector {
             let known = self.known.entry(key).or_insert_with(|| {
                 // Clocks differ: another leader's can make a collection at most as old as one that is due.
                 let age = Duration::from_millis(now_ms.saturating_sub(collection.opened_at_ms));
-                Known { since: Instant::now(), age: age.min(waits.collect_for) }
+                let is_follow_up = self.closed.contains_key(&collection.group_id);
+                Known { since: Instant::now(), age: age.min(waits.collect_for), is_follow_up }
             });
             let age = known.age + known.since.elapsed();
-            if let Some(cause) = why_due(fork, live, age, waits) {
+            if let Some(cause) = why_due(fork, live, (age, known.is_follow_up), waits) {
                 due.push((collection.clone(), cause));
             }
         }
         let node = &self.node;
-        stream::iter(due)
+        stream::iter(due.clone())
             .for_each_concurrent(limits::CLOSES_AT_ONCE, |(collection, cause)| {
                 close(node, shard, collection, cause)
             })
             .await;
+        self.closed.extend(due.into_iter().map(|(collection, _)| (collection.group_id, Instant::now())));
     }
 
     /// Remembers in the replicated state that gateways are there.
@@ -205,7 +217,16 @@ fn older(at_ms: u64, now_ms: u64, limit: Duration) -> bool {
 }
 
 /// Whether a collection is to be ended now.
-fn why_due(fork: &ForkState, live: &BTreeSet<GatewayId>, age: Duration, waits: &Waits) -> Option<Cause> {
+fn why_due(
+    fork: &ForkState,
+    live: &BTreeSet<GatewayId>,
+    (age, is_follow_up): (Duration, bool),
+    waits: &Waits,
+) -> Option<Cause> {
+    // A gateway with competing branches reports them in rounds. The others have had their time in the first one.
+    if is_follow_up && fork.collecting.as_ref().is_some_and(|collecting| !collecting.reported.is_empty()) {
+        return Some(Cause::Reported);
+    }
     let everybody = !fork.gateways.is_empty() && fork.ready_to_close(fork.gateways.keys());
     if everybody || (age >= waits.collect_at_least && fork.ready_to_close(live.iter())) {
         return Some(Cause::Reported);
@@ -350,7 +371,7 @@ mod tests {
         let waits = Waits::default();
         let (soon, later) = (Duration::from_millis(1), waits.collect_at_least);
         let due = |registered: &[_], reported: &[_], live: &[_], age| {
-            why_due(&fork(registered, reported), &live.iter().copied().collect(), age, &waits)
+            why_due(&fork(registered, reported), &live.iter().copied().collect(), (age, false), &waits)
         };
         assert_eq!(due(&[A, B], &[A, B], &[], soon), Some(Cause::Reported), "nobody is left to wait for");
         assert_eq!(due(&[A, B], &[A], &[A], soon), None, "the other may be about to connect");
@@ -364,6 +385,14 @@ mod tests {
             "who is not registered is not waited for"
         );
         assert_eq!(due(&[A], &[], &[A], waits.collect_for), Some(Cause::Deadline));
+    }
+
+    #[test]
+    fn a_collection_that_follows_a_close_ends_with_the_first_complete_report() {
+        let due = |reported: &[_]| {
+            why_due(&fork(&[A, B], reported), &[A, B].into(), (Duration::ZERO, true), &Waits::default())
+        };
+        assert_eq!([due(&[]), due(&[A])], [None, Some(Cause::Reported)]);
     }
 
     #[test]

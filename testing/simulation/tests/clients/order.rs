@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use crate::{
     branches::story::{at_three_sites, heal_and_check, is_fair, story, story_with},
     support::{
-        Member, QUIET, SITES, Service, impatient, seed, simulate_seeds, simulate_seeds_with_a_site, texts,
-        until,
+        DATA_SHARD, Member, QUIET, SITES, Service, impatient, seed, simulate_seeds,
+        simulate_seeds_with_a_site, texts, until,
     },
     timelines::{self, handles, running},
 };
@@ -299,5 +299,34 @@ fn a_member_who_withholds_messages_uploads_the_proposal_that_its_commit_needs() 
         service.split(&[0, 0, 2], Some(0)).await;
         heal_and_check(service, group, &members).await;
         assert_eq!(shown(bob, group), ["in the log", "question", "answer"]);
+    });
+}
+
+#[test]
+fn competing_branches_with_many_commits_wait_for_an_idle_gateway_only_once() {
+    at_three_sites(async |service| {
+        let (members, group) = story(service, &["ann", "bob", "cy"]).await;
+        let ([_, bob, cy], group) = (&members[..], &group) else { unreachable!() };
+        service.split(&[0, 1, 2], Some(0)).await;
+        let mut said = Vec::new();
+        for _ in 0..10 {
+            for (member, place) in [(bob, 1), (cy, 2)] {
+                member.move_to(place);
+                member.update(group).await.unwrap();
+                // Bob carries his branch to Cy's gateway.
+                member.move_to(2);
+                member.sync(group).await.unwrap();
+                said.push(said.len().to_string());
+                member.send(group, said.last().unwrap().clone()).await.unwrap();
+                member.move_to(place);
+                member.sync(group).await.unwrap();
+            }
+        }
+        service.split(&[0, 1, 0], Some(0)).await;
+        // One deadline of ten seconds, and the further rounds.
+        sleep(Duration::from_secs(13)).await;
+        members[0].sync(group).await.unwrap();
+        assert_eq!(shown(&members[0], group), said);
+        assert!(service.shard(DATA_SHARD).fork_state(group.as_bytes()).unwrap().collections > 3);
     });
 }

@@ -87,7 +87,12 @@ impl<'a> Room<'a> {
 
     /// Submits what was made in the current state.
     pub async fn submit(&self, name: &str, request: &SubmitRequest) -> Result<Outcome, Status> {
-        outcome(self.calls(name).submit(self.made_in(&self.state, request)).await)
+        let submit = async || outcome(self.calls(name).submit(self.made_in(&self.state, request)).await);
+        match submit().await {
+            // A commit can pass the gateway's news of a proposal to leave. The refusal tells every client to repeat it.
+            Err(refusal) if refusal.message().contains("view of the group was out of date") => submit().await,
+            outcome => outcome,
+        }
     }
 
     /// Has a commit accepted, and processed by its author and these others.
