@@ -42,7 +42,14 @@ impl Delivery {
             group.available(self).await?;
         }
         // So that a stranger has no page read. What is shown is decided afterwards, by the members as they are then.
-        group.require_reader(self, reader, seq, Freshness::ANY).await?;
+        match group.require_reader(self, reader, seq, Freshness::ANY).await {
+            // The quorum may have gone before the copy had the reader's addition.
+            Err(GatewayError::Denied(_)) if request.linearizable && matches!(group, Group::Forkable(_)) => {
+                Box::pin(group.head(self, true)).await?;
+                group.require_reader(self, reader, seq, Freshness::ANY).await?;
+            }
+            allowed => allowed?,
+        }
         let mut page = match group.page(self, cursor, max, request.linearizable).await {
             Err(error) if error.oldest_kept().is_some() => {
                 // The advice to resync is for members.
