@@ -544,6 +544,9 @@ test("a tap on a message shows its actions", async () => {
   touch.setDefaultTimeout(TIMEOUT_MS)
   const phone = await enter(touch)
   await say(phone, "From a phone")
+  // Until then the message is drawn again and moves, so a tap can miss it.
+  await sent(phone, "From a phone")
+  await sent(ann, "From a phone")
   await message(phone, "From a phone").locator(".text").tap()
   await button(phone, "React with 👍").tap()
   await button(ann, "👍 by Hugo").waitFor()
