@@ -46,8 +46,19 @@ enum Cause {
 struct Known {
     since: Instant,
     age: Duration,
-    /// It has opened right after this node closed the group's previous one.
-    is_follow_up: bool,
+    /// The registered gateways that have been connected ever since.
+    connected: BTreeSet<GatewayId>,
+    /// The group's previous collection, if this one has opened right after its close.
+    previous: Previous,
+}
+
+/// A gateway with competing branches reports them in rounds. Other gateways get their time to report in only one of those.
+#[derive(Debug, Clone, Default)]
+struct Previous {
+    /// They were connected for the whole collection.
+    connected: BTreeSet<GatewayId>,
+    /// Those of them that had nothing to report.
+    silent: BTreeSet<GatewayId>,
 }
 
 /// What is counted in a shard now and then.
@@ -63,7 +74,7 @@ struct Collector {
     node: Arc<Node>,
     known: HashMap<(ShardId, Bytes, u64), Known>,
     /// When this node has closed a group's collection, for [`limits::COLLECTION_FOLLOW_UP`].
-    closed: HashMap<Bytes, Instant>,
+    closed: HashMap<Bytes, (Instant, Previous)>,
     evictions: HashMap<ShardId, Evictions>,
 }
 
@@ -81,7 +92,7 @@ pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = sleep_until(node.metronome.next(limits::COLLECTION_INTERVAL)) => {}
         }
-        collector.closed.retain(|_, at| at.elapsed() < limits::COLLECTION_FOLLOW_UP);
+        collector.closed.retain(|_, (at, _)| at.elapsed() < limits::COLLECTION_FOLLOW_UP);
         let Some(shards) = node.shards.get() else { continue };
         let look = looked.is_none_or(|at| at.elapsed() >= limits::GATEWAYS_INTERVAL);
         if look {
@@ -157,28 +168,39 @@ impl Collector {
         live: &BTreeSet<GatewayId>,
     ) {
         let now_ms = self.node.clock.now_ms();
-        let mut due = Vec::new();
+        let (mut due, mut closed) = (Vec::new(), Vec::new());
         for (collection, fork) in open.iter().zip(forks) {
             let waits = &self.node.config.waits;
             let key = (shard.id(), collection.group_id.clone(), collection.number);
             let known = self.known.entry(key).or_insert_with(|| {
                 // Clocks differ: another leader's can make a collection at most as old as one that is due.
                 let age = Duration::from_millis(now_ms.saturating_sub(collection.opened_at_ms));
-                let is_follow_up = self.closed.contains_key(&collection.group_id);
-                Known { since: Instant::now(), age: age.min(waits.collect_for), is_follow_up }
+                Known {
+                    since: Instant::now(),
+                    age: age.min(waits.collect_for),
+                    connected: fork.gateways.keys().copied().collect(),
+                    previous: self.closed.remove(&collection.group_id).map(|(_, of)| of).unwrap_or_default(),
+                }
             });
+            known.connected.retain(|id| live.contains(id));
             let age = known.age + known.since.elapsed();
-            if let Some(cause) = why_due(fork, live, (age, known.is_follow_up), waits) {
+            if let Some(cause) = why_due(fork, live, (age, &known.previous), waits) {
                 due.push((collection.clone(), cause));
+                let has_reported = |id: &GatewayId| fork.collecting.iter().any(|of| of.reported.contains(id));
+                let silent = known.connected.iter().copied().filter(|id| !has_reported(id)).collect();
+                closed.push((
+                    collection.group_id.clone(),
+                    Previous { connected: known.connected.clone(), silent },
+                ));
             }
         }
         let node = &self.node;
-        stream::iter(due.clone())
+        stream::iter(due)
             .for_each_concurrent(limits::CLOSES_AT_ONCE, |(collection, cause)| {
                 close(node, shard, collection, cause)
             })
             .await;
-        self.closed.extend(due.into_iter().map(|(collection, _)| (collection.group_id, Instant::now())));
+        self.closed.extend(closed.into_iter().map(|(group, previous)| (group, (Instant::now(), previous))));
     }
 
     /// Remembers in the replicated state that gateways are there.
@@ -220,15 +242,16 @@ fn older(at_ms: u64, now_ms: u64, limit: Duration) -> bool {
 fn why_due(
     fork: &ForkState,
     live: &BTreeSet<GatewayId>,
-    (age, is_follow_up): (Duration, bool),
+    (age, previous): (Duration, &Previous),
     waits: &Waits,
 ) -> Option<Cause> {
-    // A gateway with competing branches reports them in rounds. The others have had their time in the first one.
-    if is_follow_up && fork.collecting.as_ref().is_some_and(|collecting| !collecting.reported.is_empty()) {
-        return Some(Cause::Reported);
-    }
-    let everybody = !fork.gateways.is_empty() && fork.ready_to_close(fork.gateways.keys());
-    if everybody || (age >= waits.collect_at_least && fork.ready_to_close(live.iter())) {
+    // A report can have several parts, so the first one has to be complete.
+    let has_report = fork.collecting.as_ref().is_some_and(|collecting| !collecting.reported.is_empty());
+    let has_had_time = |gateways: &BTreeSet<GatewayId>, id: &GatewayId| has_report && gateways.contains(id);
+    let awaited = fork.gateways.keys().filter(|id| !has_had_time(&previous.silent, id));
+    let everybody = !fork.gateways.is_empty() && fork.ready_to_close(awaited);
+    let connected = live.iter().filter(|id| !has_had_time(&previous.connected, id));
+    if everybody || (age >= waits.collect_at_least && fork.ready_to_close(connected)) {
         return Some(Cause::Reported);
     }
     (age >= waits.collect_for).then_some(Cause::Deadline)
@@ -371,7 +394,12 @@ mod tests {
         let waits = Waits::default();
         let (soon, later) = (Duration::from_millis(1), waits.collect_at_least);
         let due = |registered: &[_], reported: &[_], live: &[_], age| {
-            why_due(&fork(registered, reported), &live.iter().copied().collect(), (age, false), &waits)
+            why_due(
+                &fork(registered, reported),
+                &live.iter().copied().collect(),
+                (age, &Previous::default()),
+                &waits,
+            )
         };
         assert_eq!(due(&[A, B], &[A, B], &[], soon), Some(Cause::Reported), "nobody is left to wait for");
         assert_eq!(due(&[A, B], &[A], &[A], soon), None, "the other may be about to connect");
@@ -388,11 +416,19 @@ mod tests {
     }
 
     #[test]
-    fn a_collection_that_follows_a_close_ends_with_the_first_complete_report() {
-        let due = |reported: &[_]| {
-            why_due(&fork(&[A, B], reported), &[A, B].into(), (Duration::ZERO, true), &Waits::default())
+    fn a_collection_that_follows_a_close_waits_only_for_gateways_that_have_not_had_their_time() {
+        let waits = Waits::default();
+        let (soon, later) = (Duration::ZERO, waits.collect_at_least);
+        // Each case says whether the collection ends soon, and later.
+        let due = |reported: &[_], connected: &[_], silent: &[_]| {
+            let [connected, silent] = [connected, silent].map(|ids| ids.iter().copied().collect());
+            let (fork, previous) = (fork(&[A, B], reported), Previous { connected, silent });
+            [soon, later].map(|age| why_due(&fork, &[A, B].into(), (age, &previous), &waits).is_some())
         };
-        assert_eq!([due(&[]), due(&[A])], [None, Some(Cause::Reported)]);
+        assert_eq!(due(&[A], &[A, B], &[B]), [true, true], "the other had nothing to report");
+        assert_eq!(due(&[A], &[A, B], &[]), [false, true], "the other may report in rounds too");
+        assert_eq!(due(&[A], &[A], &[]), [false, false], "the other has only just returned");
+        assert_eq!(due(&[], &[A, B], &[A, B]), [false, false], "no report is complete");
     }
 
     #[test]

@@ -155,7 +155,7 @@ pub(crate) const GATEWAYS_PER_NODE: usize = 1_024;
 pub(crate) const GATEWAYS_PER_SHARD: usize = 16_384;
 /// A gateway whose stream has ended counts as connected for so long.
 pub(crate) const GATEWAY_GRACE: Duration = Duration::from_secs(3);
-/// A collection that opens within this time after a close waits for no further gateway. It covers two round trips on a satellite link.
+/// A collection that opens within this time after a close does not wait again for the gateways that were connected. It covers two round trips on a satellite link.
 pub(crate) const COLLECTION_FOLLOW_UP: Duration = Duration::from_secs(3);
 /// How often a leader looks at open collections.
 pub(crate) const COLLECTION_INTERVAL: Duration = Duration::from_millis(100);
