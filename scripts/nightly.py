@@ -96,7 +96,8 @@ CHECKS = [
 
 
 def minutes_needed(check: Check, results: dict[str, Result]) -> int:
-    return math.ceil(results.get(check.name, Result()).minutes or check.minutes)
+    """A measured time may include a cold build, and must not keep the check out of every later budget."""
+    return math.ceil(min(results.get(check.name, Result()).minutes or check.minutes, check.minutes))
 
 
 def next_check(checks: list[Check], results: dict[str, Result], commit: str, minutes_left: float) -> Check | None:

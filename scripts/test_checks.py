@@ -85,6 +85,15 @@ class Checks(unittest.TestCase):
         for row in (rf"fuzz +0 +{commit} ", rf"demo +~3 +never +FAILED at {commit} with CONCORDAT_SEED=\d+", r"search-walks +~30 +never"):
             self.assertRegex(status, row)
 
+    def test_one_slow_pass_does_not_keep_a_nightly_check_out_of_later_budgets(self) -> None:
+        self.stub("bin/make", "true")
+        self.commit_all()
+        results = self.root.parent / "concordat" / "nightly.json"
+        results.parent.mkdir(exist_ok=True)
+        results.write_text('{"demo": {"minutes": 61}}')
+        result = self.run_script("scripts/nightly.py", "demo", "--minutes", "4", XDG_CACHE_HOME=str(self.root.parent))
+        self.assertIn("=== demo passed", result.stdout)
+
     def stub(self, name: str, script: str) -> None:
         (self.root / name).write_text(f"#!/bin/sh\n{script}\n")
         (self.root / name).chmod(0o755)

@@ -42,14 +42,8 @@ impl Delivery {
             group.available(self).await?;
         }
         // So that a stranger has no page read. What is shown is decided afterwards, by the members as they are then.
-        match group.require_reader(self, reader, seq, Freshness::ANY).await {
-            // The quorum may have gone before the copy had the reader's addition.
-            Err(GatewayError::Denied(_)) if request.linearizable && matches!(group, Group::Forkable(_)) => {
-                Box::pin(group.head(self, true)).await?;
-                group.require_reader(self, reader, seq, Freshness::ANY).await?;
-            }
-            allowed => allowed?,
-        }
+        let check = || group.require_reader(self, reader, seq, Freshness::ANY);
+        self.check_access(&group, request.linearizable, check).await?;
         let mut page = match group.page(self, cursor, max, request.linearizable).await {
             Err(error) if error.oldest_kept().is_some() => {
                 // The advice to resync is for members.
@@ -82,6 +76,22 @@ impl Delivery {
         Ok(ReadEntriesResponse { head: None, ..page })
     }
 
+    /// A linearizable call is refused only on a copy that a quorum has confirmed. That may have gone before the copy had the caller's addition.
+    async fn check_access<F: Future<Output = Result<(), GatewayError>>>(
+        &self,
+        group: &Group,
+        linearizable: bool,
+        check: impl Fn() -> F,
+    ) -> Result<(), GatewayError> {
+        match check().await {
+            Err(GatewayError::Denied(_)) if linearizable && matches!(group, Group::Forkable(_)) => {
+                Box::pin(group.head(self, true)).await?;
+                check().await
+            }
+            allowed => allowed,
+        }
+    }
+
     pub(crate) async fn get_head(
         &self,
         reader: &ClientId,
@@ -104,7 +114,7 @@ impl Delivery {
     ) -> Result<GetGroupInfoResponse, GatewayError> {
         let group = self.open(group_id(&request.group_id)?, reader).await?;
         let shard = group.available(self).await?;
-        group.require_person(self, reader, Freshness::ANY).await?;
+        self.check_access(&group, true, || group.require_person(self, reader, Freshness::ANY)).await?;
         let HeadAnswer { mut head, group_info, group_info_epoch, .. } = group.group_info(self).await?;
         group.require_person(self, reader, Freshness::Version((&head).into())).await?;
         if request.for_substitute {

@@ -153,6 +153,7 @@ fn an_invitee_keeps_a_welcome_whose_commit_a_disconnected_gateway_lacks() {
         zoe.transport.faults().welcomes.push(service.welcome("zoe"));
         zoe.move_to(1);
         let mut events = zoe.events();
+        assert!(zoe.transport.get_group_info(group.to_bytes()).await.unwrap_err().is_temporary());
         let error = zoe.join_waiting(QUIET).await.unwrap_err();
         assert!(error.is_temporary(), "{error}");
         assert!(zoe.transport.faults().welcomes.is_empty(), "the Welcome was tried");
