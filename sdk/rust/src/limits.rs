@@ -291,6 +291,8 @@ pub(crate) const MAX_BRANCH_ADDITIONS: usize = 1024;
 
 /// Handshakes outside the log that a member folds into its roster. Further ones count when the log records them.
 pub(crate) const MAX_UNDECIDED_HANDSHAKES: usize = 2048;
+/// Undecided removals and demotions that a statement names as seen, beyond those of its own acts.
+pub(crate) const MAX_SEEN_DECISIONS: usize = 64;
 
 /// How often a process tries the same additions and roles to repair a group.
 pub(crate) const REPAIR_ATTEMPTS: u8 = 16;

@@ -44,7 +44,7 @@ fn the_fixed_seeds_with_regions_keep_every_invariant() {
 
 #[test]
 fn the_fixed_histories_of_members_and_roles_keep_every_invariant() {
-    for seed in ["9", "11", "15", "19"] {
+    for seed in ["1", "9", "11", "13", "15", "19", "41", "45", "99", "127", "129", "150", "230"] {
         keeps_every_invariant(&["--merges", "--seed", seed]);
     }
 }

@@ -111,6 +111,12 @@ impl Replica {
         let mut before = std::mem::replace(&mut self.tree, after.clone());
         // A member who awaits a new leaf does not go with the old one.
         let staying: BTreeSet<_> = after.devices.iter().map(Device::person).collect();
+        // Gateways list a leaf as due once it has proposed to leave, even if a lost branch has invited its owner again.
+        let has_returned = |of: &&Device| {
+            position == 0 && !staying.contains(of.person()) && self.has_returned_on_branch(of.person())
+        };
+        let returned: Vec<_> = before.devices.iter().filter(has_returned).cloned().collect();
+        self.awaited.extend(returned);
         let waiting: BTreeSet<_> = self.awaited.iter().map(Device::person).collect();
         before.devices.retain(|of| staying.contains(of.person()) || !waiting.contains(of.person()));
         notices.extend(self.fold.roster.follow(position, &before, after));
@@ -315,12 +321,23 @@ impl Replica {
         Some(Decision { entry: handshake.entry, author, acts: statement.acts.clone(), seen })
     }
 
+    /// Whether a person has recently proposed to leave, and is a member by an invitation on a lost branch.
+    fn has_returned_on_branch(&self, person: &Person) -> bool {
+        let value = self.roster().value(&Register::Member(person.clone()));
+        let is_lost = |entry| self.known.iter().any(|known| known.entry == entry && !known.is_canonical);
+        value.allows
+            && value.writes.iter().filter_map(|write| write.entry).any(is_lost)
+            && self.known.iter().any(|known| !known.is_commit && known.author.as_ref() == Some(person))
+    }
+
     /// Whether a proposal to leave belongs to an earlier membership. Any member can upload a copy of an old one, and a device that does not
     /// know of its new invitation repeats its own.
     fn has_returned(&self, device: &Device, seen: &Seen) -> bool {
         let value = self.roster().value(&Register::Member(device.person().clone()));
         let is_canonical = |entry| self.known.iter().all(|known| known.entry != entry || known.is_canonical);
-        let has_old_leaf = self.awaited.contains(device) && self.tree.devices.contains(device);
+        let has_old_leaf = self.awaited.contains(device)
+            && self.tree.devices.contains(device)
+            && self.has_returned_on_branch(device.person());
         let is_later =
             |write: &Write| !write.is_in(seen) && (has_old_leaf || write.entry.is_none_or(is_canonical));
         value.allows && value.writes.iter().any(is_later)

@@ -1,7 +1,7 @@
 //! Clients that come into a DeMLS group on a branch: their Welcomes, new devices that members are asked to add, and what becomes of an
 //! addition when its branch loses.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -152,7 +152,7 @@ impl Forkable {
         Ok(devices.into_iter().take(NEWCOMERS_MAX).collect())
     }
 
-    /// Those of these clients that should get a new leaf because of a branch that has lost.
+    /// Those of these clients that should get a new leaf because of a branch that has lost, or the devices that have replaced them.
     pub(in crate::delivery) async fn repeatable(
         &self,
         delivery: &Delivery,
@@ -165,14 +165,25 @@ impl Forkable {
                 clients.len(),
             ));
         }
-        let (roster, mut repeatable) = (self.copy.roster().await?, Vec::new());
+        let (roster, mut repeatable) = (self.copy.roster().await?, BTreeSet::new());
         for id in clients {
             let client = convert::client_id("lost_invitees", id.clone()).map_err(GatewayError::bad_wire)?;
-            if self.needs_leaf(delivery, roster.as_deref(), &client).await? {
-                repeatable.push(id.clone());
+            let devices = self.devices_of_invitee(delivery, roster.as_deref(), &client).await?;
+            let person = Person::of(&client);
+            let is_replaced = |roster: &Arc<Replica>| {
+                let is_present = |of: &Device| *of.person() == person && !roster.excludes(of);
+                let is_awaited = |id: &Bytes| ClientId::new(id.clone()).is_ok_and(|id| roster.awaits(&id));
+                roster.awaits(&client)
+                    && !devices.iter().any(is_awaited)
+                    && !roster.tree().devices.iter().any(is_present)
+            };
+            if devices.contains(id) {
+                repeatable.insert(id.clone());
+            } else if roster.as_ref().is_some_and(is_replaced) {
+                repeatable.extend(devices);
             }
         }
-        Ok(repeatable)
+        Ok(repeatable.into_iter().collect())
     }
 
     /// Whether a removed device would take the repetition of its person's invitation for a new one, and join by itself.
@@ -220,13 +231,23 @@ impl Forkable {
         }
     }
 
-    /// Without a roster that knows the client's owner, only members can judge the inviter's permission.
     async fn needs_leaf(
         &self,
         delivery: &Delivery,
         roster: Option<&Replica>,
         client: &ClientId,
     ) -> Result<bool, GatewayError> {
+        Ok(self.devices_of_invitee(delivery, roster, client).await?.iter().any(|id| id == client.as_bytes()))
+    }
+
+    /// The current devices of a client's owner, if that client's invitation stands. Without a roster that knows the owner, only members can
+    /// judge the inviter's permission.
+    async fn devices_of_invitee(
+        &self,
+        delivery: &Delivery,
+        roster: Option<&Replica>,
+        client: &ClientId,
+    ) -> Result<Vec<Bytes>, GatewayError> {
         let person = Person::of(client);
         let reader = match roster.filter(|roster| roster.knows(&person)) {
             Some(roster) if roster.awaits(client) => {
@@ -236,14 +257,14 @@ impl Forkable {
                     .and_then(|inviter| ClientId::new(inviter.as_bytes().to_vec()).ok())
                     .unwrap_or(client.clone())
             }
-            Some(_) => return Ok(false),
+            Some(_) => return Ok(Vec::new()),
             None => match self.copy.rows.lost(client)? {
                 Some(lost) if !lost.is_withdrawn => lost.inviter,
-                _ => return Ok(false),
+                _ => return Ok(Vec::new()),
             },
         };
         // The invitee may have been revoked or erased meanwhile, or have blocked its inviter.
         let visible = delivery.directory.accounts(&reader, &[client.person()]).await?.devices;
-        Ok(visible.iter().any(|device| device.client_id == client.as_bytes()))
+        Ok(visible.into_iter().map(|device| device.client_id).collect())
     }
 }

@@ -192,6 +192,17 @@ async fn a_state_of_version_18_opens_with_the_decisions_of_an_unreported_branch(
 }
 
 #[tokio::test]
+async fn a_state_of_version_20_opens_with_the_posts_that_a_removed_device_cannot_confirm() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("../store/samples/version-20.state")).unwrap();
+    let group = offline(Store::open(&path).unwrap(), "bob").groups().unwrap().remove(0);
+    let items = group.timeline(&Page::default()).unwrap().items;
+    let unconfirmed = items.iter().filter(|item| item.delivery == super::Delivery::Provisional);
+    assert_eq!(Vec::from_iter(unconfirmed.map(|item| &item.text)), ["first", "bye"]);
+}
+
+#[tokio::test]
 async fn a_state_of_version_19_opens_with_the_positions_of_an_unreported_backlog() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state");

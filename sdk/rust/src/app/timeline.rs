@@ -140,6 +140,7 @@ impl<'a> Timeline<'a> {
             delivery: match message.stage {
                 Stage::Outbox { .. } | Stage::Failed { .. } => Delivery::Sending,
                 Stage::Provisional => Delivery::Provisional,
+                Stage::Final if message.is_unconfirmed => Delivery::Provisional,
                 Stage::Final => Delivery::Sent,
             },
             text,

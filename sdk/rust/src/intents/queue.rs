@@ -227,8 +227,11 @@ impl Queue {
         let whole: BTreeSet<_> = failed.iter().filter(|row| row.is_whole).map(|row| row.id).collect();
         self.end(keys, &outcome);
         // Without a caller who could ask again, the rest of a call is still done.
+        // Leaving is the exception, because it would queue the failed removal of an own device again.
         let is_rest = |row: &StoredIntent| {
-            whole.contains(&row.id) && row.state == State::Queued && self.is_attended(row)
+            whole.contains(&row.id)
+                && row.state == State::Queued
+                && (self.is_attended(row) || row.action == Action::Leave)
         };
         let rest = self.keys(is_rest);
         self.end(&rest, &outcome);

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     intents::{Action, Origin, StoredIntent},
+    limits::MAX_SEEN_DECISIONS,
     model::{MemberId, MemberKey, hexed},
 };
 
@@ -60,7 +61,15 @@ pub struct ForkRecord {
     /// Additions that were not repaired when this client was upgraded from a version without a roster.
     #[serde(default, rename = "lost_additions", skip_serializing_if = "Vec::is_empty")]
     pub(crate) inherited_additions: Vec<Addition>,
+    /// Undecided restrictions that this client's roster lacks, although its decisions have seen them: those of an evicted gateway, and
+    /// those that the member who added it on a branch had seen.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    seen: Vec<SeenDecision>,
 }
+
+/// The id of a handshake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct SeenDecision(#[serde(with = "hexed")] [u8; 32]);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Repairs {
@@ -196,7 +205,26 @@ impl ForkRecord {
     pub(crate) fn new(old: Option<&ForkRecord>) -> Self {
         let (next_message, arrivals) = old.map_or((1, 0), |old| (old.next_message, old.arrivals));
         let welcome = old.and_then(|old| old.welcome).map(|of| BranchWelcome { is_only_way_in: false, ..of });
-        ForkRecord { next_message, arrivals, welcome, ..ForkRecord::default() }
+        let seen = old.map(|old| old.seen.clone()).unwrap_or_default();
+        ForkRecord { next_message, arrivals, welcome, seen, ..ForkRecord::default() }
+    }
+
+    pub(crate) fn seen(&self) -> impl DoubleEndedIterator<Item = EntryId> + '_ {
+        self.seen.iter().map(|seen| EntryId(seen.0))
+    }
+
+    /// Keeps the newest of these ids.
+    pub(crate) fn note_seen(&mut self, ids: impl IntoIterator<Item = EntryId>) {
+        for id in ids {
+            self.note_recorded_decision(&id);
+            self.seen.push(SeenDecision(id.0));
+            self.seen.drain(..self.seen.len().saturating_sub(MAX_SEEN_DECISIONS));
+        }
+    }
+
+    /// A position in the log covers the handshake from now on.
+    pub(crate) fn note_recorded_decision(&mut self, id: &EntryId) {
+        self.seen.retain(|seen| seen.0 != id.0);
     }
 
     /// The Welcome that has let this client in, while that has happened on a branch only.

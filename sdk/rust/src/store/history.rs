@@ -139,7 +139,8 @@ pub(crate) fn settle_unseen(
     resend: bool,
 ) -> Result<Vec<u64>, StoreError> {
     let mut update = db.prepare(
-        "UPDATE messages SET position = ?3, place = 2, log_seq = ?4, resend = ?5 AND first_entry IS NOT NULL AND erased = 0
+        "UPDATE messages SET position = ?3, place = 2, log_seq = ?4, is_unconfirmed = first_entry IS NOT NULL,
+             resend = ?5 AND first_entry IS NOT NULL AND erased = 0
          WHERE group_id = ?1 AND position = ?2 RETURNING seq",
     )?;
     let values = params![group.as_bytes(), Rank::UNDECIDED.0, rank.0, signed(log_seq)?, resend];

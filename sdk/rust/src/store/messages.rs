@@ -246,9 +246,19 @@ pub(crate) fn date(db: &Connection, group: &GroupId, seq: u64, accepted_ms: u64)
 /// Marks an own message as one to be sent again.
 pub(crate) fn mark_for_resend(db: &Connection, group: &GroupId, id: &MessageId) -> Result<(), StoreError> {
     let mut update = db.prepare_cached(
-        "UPDATE messages INDEXED BY messages_by_id SET resend = 1 WHERE group_id = ?1 AND message_id = ?2 AND first_entry IS NOT NULL AND erased = 0",
+        "UPDATE messages INDEXED BY messages_by_id SET resend = 1, is_unconfirmed = 1
+         WHERE group_id = ?1 AND message_id = ?2 AND first_entry IS NOT NULL AND erased = 0",
     )?;
     update.execute(params![group.as_bytes(), id.0])?;
+    Ok(())
+}
+
+/// The log has a copy of an own message that is not late.
+pub(crate) fn confirm(db: &Connection, group: &GroupId, number: u64) -> Result<(), StoreError> {
+    let mut update = db.prepare_cached(
+        "UPDATE messages SET is_unconfirmed = 0 WHERE group_id = ?1 AND seq = ?2 AND is_unconfirmed",
+    )?;
+    update.execute(params![group.as_bytes(), signed(number)?])?;
     Ok(())
 }
 

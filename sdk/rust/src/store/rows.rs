@@ -16,7 +16,7 @@ pub(super) const WITH_ID: &str = "group_id = ?1 AND seq = coalesce(
 fn query(db: &Connection, body: &str, which: &str, params: impl Params) -> Result<Vec<Message>, StoreError> {
     let mut query = db.prepare_cached(&format!(
         "SELECT group_id, coalesce(item_id, message_id), kind, target, reply_to, thread, version, position, seq, sender, {body}, length(body), place,
-             erased, is_void, by_admin, is_quiet, is_unread, coalesce(accepted_ms, stored_ms), expires_ms, stream_seq FROM messages {which}"
+             erased, is_void, by_admin, is_quiet, is_unread, coalesce(accepted_ms, stored_ms), expires_ms, stream_seq, is_unconfirmed FROM messages {which}"
     ))?;
     let rows = query.query_map(params, |row| {
         let reference =
@@ -47,6 +47,7 @@ fn query(db: &Connection, body: &str, which: &str, params: impl Params) -> Resul
             time_ms: row.get::<_, i64>(18)?.try_into().unwrap_or_default(),
             expires_ms: row.get::<_, Option<i64>>(19)?.and_then(|ms| ms.try_into().ok()),
             stream_seq: row.get::<_, Option<i64>>(20)?.unwrap_or_default(),
+            is_unconfirmed: row.get(21)?,
             ..Message::new(row.get(0)?, header, row.get(9)?, row.get(10)?)
         })
     })?;

@@ -10,7 +10,7 @@ const APPLICATION_ID: i32 = 0x4343_4454;
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
 ///
 /// A script has to take the same time for any history. Those up to version 13 do not, so [`migration`](super::migration) runs them on empty tables.
-pub(super) const VERSIONS: [&str; 19] = [
+pub(super) const VERSIONS: [&str; 20] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -444,6 +444,10 @@ pub(super) const VERSIONS: [&str; 19] = [
     -- See store::reservations.
     CREATE TABLE reservations (group_id BLOB NOT NULL, id BLOB NOT NULL, position INTEGER NOT NULL, PRIMARY KEY (group_id, id)) WITHOUT ROWID;
     CREATE INDEX reservations_by_position ON reservations (group_id, position);
+    ",
+    "
+    -- An own message that has its position, although this device has read no entry in which the others could decrypt it.
+    ALTER TABLE messages ADD COLUMN is_unconfirmed INTEGER NOT NULL DEFAULT 0;
     ",
 ];
 

@@ -8,7 +8,7 @@ use mls_client::app::{Delivery, GroupState, Page, TimelineItem};
 use super::{
     cast::{ANN, DeviceId, Person, Place},
     crew::{Crew, Post},
-    ledger::{Register, Value},
+    ledger::{Knowledge, Register, Value},
 };
 
 /// The group as one app shows it.
@@ -124,10 +124,7 @@ impl Crew<'_> {
         let (text, author, since) =
             (&post.text, self.cast.name(post.author), self.ledger.ever_since(post.knew));
         let presence = |device| Register::Presence(self.cast.owner(device));
-        let has_stayed = |device| {
-            let is_allowed = since.is(Register::Device(device), Value::Allowed);
-            (since.is(presence(device), Value::In), is_allowed) == (Some(true), Some(true))
-        };
+        let has_stayed = |device| since.has_stayed(device);
         let must_arrive = post.is_accepted
             && self.ledger.in_hindsight(post.knew).is(presence(post.author), Value::In) == Some(true)
             && since.is(Register::Role(self.cast.owner(post.author)), Value::Banned) == Some(false)
@@ -148,6 +145,11 @@ impl Crew<'_> {
         let own = timelines.get(&post.author).and_then(|timeline| timeline.get(text));
         if own.is_some_and(|item| item.delivery == Delivery::Sent) && !timelines[&ANN].contains_key(text) {
             faults.push(format!("status: {author} shows {text} as sent, and Ann does not have it"));
+        }
+        // A device whose person was out meanwhile may have skipped the entry.
+        let was_never_out = self.ledger.ever_since(Knowledge::AT_START).has_stayed(post.author);
+        if must_arrive && was_never_out && own.is_some_and(|item| item.delivery != Delivery::Sent) {
+            faults.push(format!("status: {author} does not show {text} as sent"));
         }
     }
 

@@ -275,7 +275,8 @@ impl<'h> Crew<'h> {
         let failure = group.item(&id).ok().flatten().and_then(|item| item.failure);
         let is_accepted = matches!(answer, Some(Ok(()))) && failure.is_none();
         let is_in = self.ledger.at(place).is(Register::Presence(self.cast.owner(author)), Value::In);
-        if !is_accepted && is_in == Some(true) {
+        // A post keeps its place behind its author's invitations and removals.
+        if !is_accepted && is_in == Some(true) && !self.ledger.has_unanswered(author) {
             let author = self.cast.name(author);
             self.faults
                 .push(format!("fallback: {text} of {author} was not accepted: {answer:?}, {failure:?}"));
@@ -293,6 +294,9 @@ impl<'h> Crew<'h> {
 
     /// The place is connected again, and has reported everything.
     pub(super) fn note_heal(&mut self, place: Place, was_evicted: bool) {
+        if was_evicted {
+            self.ledger.doubt_late_names(place, |device| self.devices[device.0].process.is_some());
+        }
         self.ledger.heal(place);
         for post in self.posts.iter_mut().filter(|post| post.place == place && !post.is_reported) {
             (post.is_reported, post.is_late) = (true, was_evicted);

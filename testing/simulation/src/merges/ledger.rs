@@ -64,6 +64,10 @@ pub(super) struct Knowledge {
     maybe: Set,
 }
 
+impl Knowledge {
+    pub(super) const AT_START: Self = Self { sure: 1, maybe: 1 };
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Decision {
     pub(super) author: DeviceId,
@@ -131,7 +135,7 @@ impl Ledger {
         Self {
             owners: cast.devices().map(|device| cast.owner(device)).collect(),
             decisions: vec![creation],
-            cluster: Knowledge { sure: 1, maybe: 1 },
+            cluster: Knowledge::AT_START,
             cut_off: Default::default(),
             unanswered: 0,
         }
@@ -159,6 +163,17 @@ impl Ledger {
             self.cluster.sure |= sure;
             self.cluster.maybe |= maybe;
         }
+    }
+
+    /// The gateway of a place was evicted before it had reported everything. A name is a message, so only its author can deliver it then.
+    pub(super) fn doubt_late_names(&mut self, place: Place, is_running: impl Fn(DeviceId) -> bool) {
+        let unreported = self.knowledge(place).maybe & !self.cluster.sure;
+        let is_lost = |(_, decision): &(usize, &Decision)| {
+            let has_stayed = self.ever_since(decision.knew).has_stayed(decision.author);
+            matches!(decision.change, Change::Rename(_)) && !(has_stayed && is_running(decision.author))
+        };
+        let lost: Vec<_> = self.among(unreported).filter(is_lost).map(|(index, _)| index).collect();
+        lost.into_iter().for_each(|index| self.decisions[index].is_made = false);
     }
 
     /// Any part of what one place knows may have reached the other.
@@ -241,6 +256,11 @@ impl Ledger {
         self.among(!1).filter(stands).map(|(_, decision)| decision)
     }
 
+    /// Whether a device may still be trying to make a change.
+    pub(super) fn has_unanswered(&self, device: DeviceId) -> bool {
+        self.among(self.unanswered).any(|(_, of)| of.author == device && of.change != Change::SignIn)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.decisions.len() - 1
     }
@@ -289,6 +309,12 @@ impl View<'_> {
     pub(super) fn is(&self, register: Register, value: Value) -> Option<bool> {
         let values = self.values(register);
         if values.contains(&value) { (values.len() == 1).then_some(true) } else { Some(false) }
+    }
+
+    /// Whether a device is in the group in every order.
+    pub(super) fn has_stayed(&self, device: DeviceId) -> bool {
+        self.is(Register::Presence(self.ledger.owners[device.0]), Value::In) == Some(true)
+            && self.is(Register::Device(device), Value::Allowed) == Some(true)
     }
 
     /// Whether a device may make a change, or `None` if that depends on the order.

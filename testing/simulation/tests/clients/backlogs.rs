@@ -229,7 +229,9 @@ fn a_removal_ashore_spares_the_posts_aboard_but_no_edit_or_deletion() {
             assert_eq!(texts(group), ONLY_POSTS);
         }
         assert!(members[..3].iter().all(|member| member.shared_name(&id).unwrap().is_none()));
-        assert!(items(&groups[3]).last().unwrap().failure.is_none());
+        // Bob reads the log only up to his removal, so he cannot know whether a ban has followed.
+        let last = items(&groups[3]).pop().unwrap();
+        assert_eq!((last.delivery, last.failure), (Delivery::Provisional, None));
     });
 }
 

@@ -43,6 +43,10 @@ const STORIES: &[(&str, &str)] = &[
     ("ship eve -bob; contact; ship eve repairs; ship dee +bob; shore ann repairs", "bob/1 bob/2"),
     ("ship dee +fay; contact; ship dee repairs; shore ann repairs; shore ann -fay", "bob/1 bob/2"),
     (
+        "ship dee +fay; contact; ship dee repairs; shore ann repairs; ship fay/1 -fay/2; ship fay/1 leaves",
+        "bob/1 bob/2",
+    ),
+    (
         "ship dee +fay; contact; ship dee repairs; ship eve -fay; shore ann repairs; contact; ship dee repairs; ship dee +fay",
         "bob/1 bob/2 fay/1 fay/2",
     ),

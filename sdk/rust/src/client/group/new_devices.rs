@@ -75,7 +75,7 @@ impl GroupDriver<'_> {
                     members.iter().filter(|(_, member)| *member == id.0).map(|(leaf, _)| *leaf).collect();
                 let has_leaf = common::seats(mls, &id.0).iter().any(|seat| seat.signature_key == key);
                 let is_awaited = draft.repairs.is_some()
-                    && work.fork.repairs.add.contains(id)
+                    && work.fork.repairs.add.iter().any(|of| person_of(&of.0) == person_of(&id.0))
                     && (!has_leaf || draft.intent.remove.contains(id));
                 let is_new = people.contains(person_of(&id.0)) && !has_leaf;
                 if !(is_awaited || is_new) || !joins_demls(&key_package) || is_excluded(id, key) {

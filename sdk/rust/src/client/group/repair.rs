@@ -2,7 +2,7 @@
 //!
 //! The gateway can prevent an addition, because it knows of blocks and revocations, and cannot cause one.
 
-use group_log::person::person_of;
+use group_log::{person::person_of, roles::Right};
 
 use super::{
     GroupDriver,
@@ -74,27 +74,30 @@ impl GroupDriver<'_> {
 
     pub(super) async fn repair(&self, run: &mut Run) -> Result<Flow, Error> {
         let me = self.client_id();
-        let (repairs, owed, unread, mut siblings, is_permitted, mut wanted) = self.with(|work| {
-            // The committer counts as the inviter.
-            let adds = !work.is_unanswered(&self.committer(run));
-            let work = work.branching()?;
-            let removed: Vec<_> = work.intents.open().filter_map(|row| row.action.removes()).collect();
-            let wanted = work
-                .fork
-                .repairs
-                .add
-                .iter()
-                .filter(|id| adds && !removed.iter().any(|target| target.covers(&id.0)));
-            let (wanted, owed): (Vec<_>, _) = (wanted.cloned().collect(), demls::owed_removals(work, me));
-            Ok((
-                work.fork.repairs.clone(),
-                owed,
-                work.owed_unread(),
-                work.siblings_of_owed()?,
-                work.may_remove_excluded(me)?,
-                wanted,
-            ))
-        })?;
+        let (repairs, owed, unread, mut siblings, is_permitted, may_invite, mut wanted) =
+            self.with(|work| {
+                // The committer counts as the inviter.
+                let adds = !work.is_unanswered(&self.committer(run));
+                let work = work.branching()?;
+                let removed: Vec<_> = work.intents.open().filter_map(|row| row.action.removes()).collect();
+                let wanted = work
+                    .fork
+                    .repairs
+                    .add
+                    .iter()
+                    .filter(|id| adds && !removed.iter().any(|target| target.covers(&id.0)));
+                let (wanted, owed): (Vec<_>, _) = (wanted.cloned().collect(), demls::owed_removals(work, me));
+                Ok((
+                    work.fork.repairs.clone(),
+                    owed,
+                    work.owed_unread(),
+                    work.siblings_of_owed()?,
+                    work.may_remove_excluded(me)?,
+                    work.look(common::roles::of)?
+                        .is_none_or(|roles| roles.check(me.as_bytes(), Right::Add).is_ok()),
+                    wanted,
+                ))
+            })?;
         let (is_owed, completes) = (owed.0 == Removals::Make, self.completes(&repairs, run));
         wanted.retain(|_| completes);
         self.retain_addable(&mut wanted)?;
@@ -112,8 +115,12 @@ impl GroupDriver<'_> {
         let Listed { revoked, new_devices, repeatable } = listed.unwrap_or_default();
         // Such a leaf holds its person's place until the new device is added.
         siblings.retain(|id| new_devices.iter().all(|new| person_of(&new.0) != person_of(id)));
-        let mut devices: Vec<MemberId> =
-            wanted.iter().filter(|id| repeatable.contains(id)).cloned().collect();
+        // A person who has replaced all invited devices gets the new ones, which the roster does not name.
+        let is_wanted = |id: &MemberId| {
+            wanted.contains(id)
+                || (may_invite && wanted.iter().any(|of| person_of(&of.0) == person_of(&id.0)))
+        };
+        let mut devices: Vec<_> = repeatable.into_iter().filter(is_wanted).collect();
         // A member that joined after the fork trusts the gateway about the removal, and so about the successor.
         devices.extend(new_devices.into_iter().filter(|id| unread.contains(person_of(&id.0))));
         let claimed = self.claim_new_devices(devices, wait).await?;

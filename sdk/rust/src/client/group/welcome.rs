@@ -129,8 +129,11 @@ impl GroupDriver<'_> {
     /// Returns false if the client is in that state, or beyond it, already. The caller holds the group's
     /// lock.
     async fn accept(&self, welcome: PendingWelcome) -> Result<bool, Error> {
-        let is_new =
-            welcome.seq > 0 && wire::kind(welcome.kind)? == GroupKind::Demls && self.record().is_err();
+        let has_left =
+            |record: GroupRecord| matches!(record.status, Status::Left(_)) && record.seq < welcome.seq;
+        let is_new = welcome.seq > 0
+            && wire::kind(welcome.kind)? == GroupKind::Demls
+            && self.record().map_or(true, has_left);
         if is_new {
             self.enter_lost_branch().await?;
         }
@@ -262,8 +265,10 @@ impl GroupDriver<'_> {
             entry_ids: Vec::new(),
             with_lost_welcome: true,
         };
+        let used = self.record().ok().and_then(|record| record.fork?.welcome);
+        let is_new = |welcome: &PendingWelcome| used.is_none_or(|used| used.state[..] != welcome.state_id);
         let entered = match self.retry(|| self.transport().read_branch_entries(request.clone())).await {
-            Ok(answer) => match answer.lost_welcome.filter(|welcome| welcome.seq == 0) {
+            Ok(answer) => match answer.lost_welcome.filter(|welcome| welcome.seq == 0 && is_new(welcome)) {
                 Some(welcome) => self.join_by(welcome, false).await,
                 None => return Ok(()),
             },

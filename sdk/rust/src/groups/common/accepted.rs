@@ -3,7 +3,10 @@
 //! A Welcome is encrypted for its recipients, so no server can check it. Its sender can put any tree into it, with any names in the leaves.
 
 use bytes::Bytes;
-use group_log::{ClientId, Content, group_info};
+use group_log::{
+    ClientId, Content, group_info,
+    merge::{SignedStatement, Statement},
+};
 use openmls::prelude::{
     MlsGroup, MlsMessageBodyIn, MlsMessageIn, RatchetTreeIn,
     tls_codec::{Deserialize, Serialize, VLByteSlice},
@@ -40,6 +43,15 @@ impl AcceptedEntry {
             _ => return None,
         };
         Some(Self { author: author.into(), accepted_ms: None, commit, group_info, is_lean, tree: None })
+    }
+
+    /// What the commit says that it decides. Only the gateway has checked that.
+    pub(crate) fn statement(&self) -> Statement {
+        self.commit
+            .as_deref()
+            .and_then(SignedStatement::of)
+            .map(|signed| signed.statement)
+            .unwrap_or_default()
     }
 
     fn public_commit(&self) -> Option<&[u8]> {

@@ -31,16 +31,15 @@ pub(crate) struct Invitation {
     pub(crate) leaves_branch: bool,
 }
 
-impl Invitation {
-    pub(crate) fn read(&self) -> Result<Welcome, Error> {
-        let failed = |e: &dyn std::fmt::Display| Error::mls("joining by a Welcome", e);
-        let message = MlsMessageIn::tls_deserialize_exact(&self.welcome).map_err(|e| failed(&e))?;
-        match message.extract() {
-            MlsMessageBodyIn::Welcome(welcome) => Ok(welcome),
-            _ => Err(failed(&"it has the wrong message type")),
-        }
+pub(crate) fn read_welcome(message: &[u8]) -> Result<Welcome, Error> {
+    let failed = |e: &dyn std::fmt::Display| Error::mls("joining by a Welcome", e);
+    match MlsMessageIn::tls_deserialize_exact(message).map_err(|e| failed(&e))?.extract() {
+        MlsMessageBodyIn::Welcome(welcome) => Ok(welcome),
+        _ => Err(failed(&"it has the wrong message type")),
     }
+}
 
+impl Invitation {
     /// Refuses a Welcome that leads to another state than the accepted one.
     pub(crate) fn check(&self, joined: &MlsGroup) -> Result<(), Error> {
         if *joined.group_id() != mls_group_id(&self.group) || joined.epoch().as_u64() != self.epoch {

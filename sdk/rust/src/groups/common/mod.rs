@@ -25,7 +25,7 @@ pub(crate) mod work;
 
 pub(crate) use self::{
     accepted::AcceptedEntry,
-    join::{External, Invitation, Published},
+    join::{External, Invitation, Published, read_welcome},
     key_package::{Requirements, check_addable, read_key_package},
     leaves::{
         DueLeaf, Seat, device_of, devices, due_leaves, identities, is_deserted, is_large, keeps_a_leaf,

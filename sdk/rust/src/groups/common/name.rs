@@ -76,8 +76,15 @@ impl Base {
         let is_owed = std::mem::take(&mut self.owes_name) && self.record.status == Status::Active;
         if is_owed
             && !self.record.leaving
-            && let Some(name) = self.highest_name(|name| name.sender.0.is_empty())
+            && let Some(mut name) = self.highest_name(|name| name.sender.0.is_empty())
         {
+            // A newcomer who removes this client can list only this copy. Members then reject the first one, and skip the next version.
+            let is_undecided = |of: &ProvisionalName| of.name == name;
+            if self.record.provisional_names.last().is_some_and(is_undecided)
+                && Some(&name) > self.record.name.as_ref()
+            {
+                name.version = name.version.saturating_add(2);
+            }
             self.queue_name(&name);
         }
     }

@@ -401,8 +401,9 @@ fn lost(
                 true => Taken::NotEntitled,
                 false => work.take_commit(&made, &commit.message)?,
             };
+            let is_added = taken != Taken::Held && work.open_lost_welcome(body, me)?;
             let known = work.node(&id)?.unwrap_or_else(|| made.node(me));
-            let processed = known.processed || matches!(taken, Taken::Held | Taken::Removed);
+            let processed = known.processed || is_added || matches!(taken, Taken::Held | Taken::Removed);
             work.put_node(KnownEntry { processed, verdict: Some(verdict), ..known })?;
             Ok(branch_entries::forget_body(work.db, &work.group, &id)?)
         }

@@ -172,6 +172,8 @@ impl BranchWork<'_> {
                 &LateMessage { entry, seq, rank, accepted_ms, is_read },
             )?;
             messages::mark_for_resend(self.db, &self.group, &id)?;
+        } else if let Some((_, number)) = stored {
+            messages::confirm(self.db, &self.group, number)?;
         }
         // The first copy in the log decides whether the message counts.
         if let Some((_, number)) = stored.filter(|(old, _)| *old == rank || *old >= self.recorded_rank(made))

@@ -1,6 +1,8 @@
 //! Joining: by a Welcome, or by an external commit to the newest GroupInfo.
 
-use group_log::StateId;
+use std::sync::Arc;
+
+use group_log::{ClientId, Content, StateId, fork::BranchEntry};
 use openmls::prelude::{KeyPackageBundle, LeafNodeParameters, Welcome};
 use openmls_rust_crypto::RustCrypto;
 use openmls_traits::{OpenMlsProvider as _, storage::StorageProvider as _};
@@ -15,14 +17,16 @@ use crate::{
     error::Error,
     event::EventKind,
     groups::common::{
-        External, Invitation, Published, encode,
+        AcceptedEntry, External, Invitation, Published, encode,
         identity::{Identity, capabilities},
         join_config,
         provider::Provider,
+        read_welcome,
     },
     store::{
-        BranchWelcome, GroupRecord, Position, Resolution, Status,
+        BranchWelcome, GroupRecord, IDENTITY, Position, Resolution, Status,
         branch_entries::{self, KnownEntry},
+        namespace,
     },
 };
 
@@ -39,13 +43,13 @@ pub(crate) fn join_welcome<'a>(
     policy: group_log::Policy,
     private_handshakes: bool,
 ) -> Result<BranchWork<'a>, Error> {
-    let welcome = invitation.read()?;
+    let welcome = read_welcome(&invitation.welcome)?;
     let key_package = take_key_package(provider, &welcome)?;
     let config = join_config(policy, private_handshakes);
     let mut joined = DemlsGroup::join(crypto, &config, welcome, &key_package, invitation.entry.tree.clone())?;
     invitation.check(joined.mls())?;
     let (state, epoch, at) = (invitation.state, invitation.epoch, invitation.position());
-    let provisional = invitation.seq == 0;
+    let (provisional, seen) = (invitation.seq == 0, invitation.entry.statement().seen.queued);
     let old = old.map(|old| old.leave_for(&invitation)).transpose()?;
     let mut work = match old {
         // What it read on the branch that has lost stays readable until the log says `Stable`.
@@ -89,6 +93,7 @@ pub(crate) fn join_welcome<'a>(
     if provisional {
         let fork_seq = invitation.fork_point.map_or(0, |fork| fork.seq);
         work.fork.welcome = Some(BranchWelcome { state: state.0, fork_seq, is_only_way_in: true });
+        work.fork.note_seen(seen);
     } else {
         work.fork.note_in_log();
     }
@@ -122,6 +127,38 @@ impl BranchWork<'_> {
             self.events.extend((invitation.seq > 0).then_some(EventKind::WentBack { from, to: None }));
         }
         Ok(self)
+    }
+
+    /// Keeps the state in which a lost commit has added this member again, to read the messages that follow. Returns whether it is held now.
+    pub(super) fn open_lost_welcome(&mut self, entry: &BranchEntry, me: &ClientId) -> Result<bool, Error> {
+        let Content::Commit(commit) = &entry.content else { return Ok(false) };
+        // A branch that departs from no held state is late, and its authors send their messages again.
+        if self.record.status != Status::Active
+            || commit.recipients.iter().all(|to| to.client_id != *me)
+            || !self.line(&entry.parent).any(|at| self.states.contains(&at))
+        {
+            return Ok(false);
+        }
+        let (state, epoch) = (entry.id().as_state(), self.epoch_of(&entry.parent) + 1);
+        let is_signed = self.verify_group_info(entry)?.is_some_and(|of| of.epoch().as_u64() == epoch);
+        let accepted = AcceptedEntry::new(&entry.author, entry.content.clone()).filter(|_| is_signed);
+        let Some(accepted) = accepted else { return Ok(false) };
+        // The KeyPackage stays, because the Welcome may still be needed to join.
+        let provider = Provider::new(Arc::default(), namespace::values(self.db, IDENTITY)?);
+        let joined = read_welcome(&commit.welcome).and_then(|welcome| {
+            let key_package = take_key_package(&provider, &welcome)?;
+            let config = join_config(self.record.policy(), false);
+            let joined = DemlsGroup::join(self.crypto, &config, welcome, &key_package, None)?;
+            accepted.check(joined.mls()).map(|()| joined)
+        });
+        let Ok(mut joined) =
+            joined.inspect_err(|error| tracing::debug!(%error, "a lost Welcome is unusable"))
+        else {
+            return Ok(false);
+        };
+        self.make_room(&state)?;
+        self.store(StateChange::new().put(state, None, joined.state()?))?;
+        Ok(true)
     }
 
     /// Whether this client acts in `state` or in one that follows it.

@@ -21,6 +21,7 @@ mod readers;
 mod repair;
 mod roster;
 mod send;
+mod signatures;
 mod statement;
 #[cfg(test)]
 mod tests;

@@ -6,19 +6,15 @@ use std::{collections::BTreeSet, sync::Arc};
 use group_log::{
     ClientId, Content, EntryId, StateId, flags,
     fork::BranchEntry,
-    merge::{
-        Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Replica, SignedStatement,
-        Statement, Tree,
-    },
+    merge::{Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Replica, Tree},
 };
 use openmls::prelude::MlsGroup;
-use openmls_traits::crypto::OpenMlsCrypto;
 
 use super::work::BranchWork;
 use crate::{
     error::Error,
-    groups::common::{device_of, devices, roles, seats},
-    limits::MAX_UNDECIDED_HANDSHAKES,
+    groups::common::{device_of, devices, roles},
+    limits::{MAX_SEEN_DECISIONS, MAX_UNDECIDED_HANDSHAKES},
     model::MemberId,
     store::{InheritedRemoval, Status, rosters::Merged},
 };
@@ -30,6 +26,11 @@ pub(super) fn tree_of(mls: &MlsGroup) -> Tree {
 /// Whether a commit neither changes members or roles, nor states anything.
 fn only_rotates_keys(message: &[u8], before: &Tree, after: &Tree) -> bool {
     flags::authenticated_data(message).is_none_or(<[u8]>::is_empty) && before == after
+}
+
+/// The id of a handshake that prevails over all that have not seen it.
+fn restriction(handshake: &Handshake) -> Option<EntryId> {
+    handshake.acts().any(|act| !act.allows()).then_some(handshake.entry)
 }
 
 impl BranchWork<'_> {
@@ -64,6 +65,13 @@ impl BranchWork<'_> {
 
     pub(super) fn undecided_handshakes(&self) -> impl Iterator<Item = &Handshake> {
         self.merged.iter().flat_map(|merged| &merged.undecided).map(|(handshake, _)| handshake)
+    }
+
+    /// The newest undecided restrictions that this client knows of.
+    pub(super) fn seen_restrictions(&self) -> Vec<EntryId> {
+        let mut ids: Vec<_> =
+            self.fork.seen().chain(self.undecided_handshakes().filter_map(restriction)).collect();
+        ids.split_off(ids.len().saturating_sub(MAX_SEEN_DECISIONS))
     }
 
     /// The sequence number of a state's newest canonical ancestor, or 0.
@@ -143,7 +151,9 @@ impl BranchWork<'_> {
         self.undecided_handshakes().any(|handshake| handshake.entry == *id)
     }
 
+    /// The log has recorded a handshake.
     pub(super) fn take_handshake(&mut self, id: &EntryId) -> Option<(Handshake, u64)> {
+        self.fork.note_recorded_decision(id);
         let index = self.undecided_handshakes().position(|handshake| handshake.entry == *id)?;
         Some(self.edit_roster()?.undecided.remove(index))
     }
@@ -177,7 +187,7 @@ impl BranchWork<'_> {
         Ok(())
     }
 
-    /// Without both of its states, only a statement that a member of the log has signed says what a commit decides.
+    /// Without both of its states, only its author's [signatures](super::signatures) say what a commit does.
     fn read_commit(&self, id: EntryId, entry: &BranchEntry) -> Result<Option<Handshake>, Error> {
         let (BranchEntry { parent, author, .. }, Content::Commit(commit)) = (entry, &entry.content) else {
             return Ok(None);
@@ -188,8 +198,15 @@ impl BranchWork<'_> {
             let (place, after) = ((id, *parent, self.anchor(parent)), self.look_at(&id.as_state(), tree_of)?);
             return Ok(Some(Handshake::commit(place, (author, &commit.message), &before, &after)));
         }
-        let verified = self.verify_statement(entry, &commit.message)?;
-        Ok(verified.map(|(author, statement)| Handshake::stated(id, *parent, author, statement)))
+        let added = self.verify_additions(entry)?;
+        Ok(match self.verify_statement(entry, &commit.message)? {
+            Some((author, statement)) => {
+                let mut handshake = Handshake::stated(id, *parent, author, statement);
+                handshake.added.extend(added);
+                Some(handshake)
+            }
+            None => (!added.is_empty()).then(|| Handshake { added, ..Handshake::link(id, *parent) }),
+        })
     }
 
     /// A proposal to leave whose state this client does not hold.
@@ -197,23 +214,6 @@ impl BranchWork<'_> {
         let Content::Proposal { message } = &entry.content else { return Ok(None) };
         let verified = self.verify_statement(entry, message)?;
         Ok(verified.map(|(author, statement)| Handshake::stated_leave(id, entry.parent, author, statement)))
-    }
-
-    fn verify_statement(
-        &self,
-        BranchEntry { parent, author, .. }: &BranchEntry,
-        message: &[u8],
-    ) -> Result<Option<(Device, Statement)>, Error> {
-        // A handshake that fails in a held state is invalid.
-        let signed = SignedStatement::of(message).filter(|_| !self.states.contains(parent));
-        let Some(SignedStatement { statement, signature }) = signed else { return Ok(None) };
-        let content = statement.to_be_signed(&self.group, parent, author);
-        let signer = self.look_if_held(&self.record.state_id(), |head| {
-            let scheme = head.ciphersuite().signature_algorithm();
-            let mut keys = seats(head, author.as_bytes()).into_iter().map(|seat| seat.signature_key);
-            keys.find(|key| self.crypto.verify_signature(scheme, &content, key, &signature).is_ok())
-        })?;
-        Ok(signer.flatten().map(|key| (Device::with_key(author.clone(), &key), statement)))
     }
 
     fn fold(
@@ -297,7 +297,9 @@ impl BranchWork<'_> {
             && let Some(Merged { log, undecided }) = self.edit_roster()
         {
             Arc::make_mut(log).forget(position);
-            undecided.retain(|(handshake, _)| !lapsed.contains(&handshake.entry));
+            let lapsed = undecided.extract_if(.., |(handshake, _)| lapsed.contains(&handshake.entry));
+            let ids: Vec<_> = lapsed.filter_map(|(handshake, _)| restriction(&handshake)).collect();
+            self.fork.note_seen(ids);
         }
     }
 

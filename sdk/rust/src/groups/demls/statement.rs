@@ -125,6 +125,10 @@ impl BranchWork<'_> {
                 && added.iter().all(|new| new.client() != device.client())
         };
         let mut statement = outlook.statement(acts);
+        // A new member cannot read earlier branches, and takes over what this client has seen of them.
+        if !added.is_empty() || statement.acts.iter().any(Act::allows) {
+            statement.seen.queued.extend(self.seen_restrictions());
+        }
         let is_in_log = self.fork.current() == Some(parent)
             && self.undecided_handshakes().all(|of| of.acts().next().is_none());
         let is_justified = !statement.acts.is_empty() || (is_in_log && !devices(mls).any(is_unjustified));
@@ -135,7 +139,8 @@ impl BranchWork<'_> {
         let has_lists = !lists.is_empty()
             && (flags == Flags::default()
                 || (draft.repairs.is_some() && !flags.has(Flags::REPEATS_REMOVALS)));
-        if statement.acts.is_empty() && !has_lists {
+        let hands_over = flags == Flags::default() && !statement.seen.queued.is_empty();
+        if statement.acts.is_empty() && !has_lists && !hands_over {
             return Ok(flags.encode_repair(statement.seen.position));
         }
         self.sign(statement, &lists, parent, me)

@@ -13,6 +13,7 @@ use crate::{
         identity::{Identity, ROLES, capabilities},
         join_config,
         provider::Provider,
+        read_welcome,
     },
     model::Values,
     store::{GroupRecord, Status},
@@ -27,7 +28,7 @@ pub(crate) fn join_welcome(
     private_handshakes: bool,
 ) -> Result<(Values, GroupWork), Error> {
     let failed = |e: &dyn std::fmt::Display| Error::mls("joining by a Welcome", e);
-    let welcome = invitation.read()?;
+    let welcome = read_welcome(&invitation.welcome)?;
     let before = provider.values();
     let config = join_config(policy, private_handshakes);
     let processed =

@@ -98,6 +98,8 @@ pub(crate) struct Message {
     /// The length of the stored body.
     pub(crate) size: usize,
     pub(crate) stage: Stage,
+    /// It is this device's and has its position, but the log may have no copy that the others can read.
+    pub(crate) is_unconfirmed: bool,
     pub(crate) erased: Option<Erased>,
     /// The log had removed its sender before it. It counts for nothing.
     pub(crate) is_void: bool,
@@ -126,6 +128,7 @@ impl Message {
             size: body.len(),
             body,
             stage: Stage::Final,
+            is_unconfirmed: false,
             erased: None,
             is_void: false,
             by_admin: None,

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use group_log::{GroupId, GroupKind, Policy, StateId, person::person_of};
+use group_log::{
+    GroupId, GroupKind, Policy, StateId,
+    merge::{Act, Person},
+    person::person_of,
+};
 use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
 use rusqlite::Connection;
@@ -60,7 +64,7 @@ impl<'a> Work<'a> {
         reason: ExternalJoinReason,
     ) -> Result<(StateId, Self), Error> {
         let (known, policy) = Work::last_known(db, crypto, &external.group)?;
-        let is_new_stay = begin_stay(db, &external.group, false)?;
+        let is_new_stay = begin_stay(db, &external.group, false, false)?;
         let published = external.read()?;
         if reason != ExternalJoinReason::Unvouched
             && known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &published))
@@ -100,7 +104,9 @@ impl<'a> Work<'a> {
         let (known, old_policy) = Work::last_known(db, crypto, &invitation.group)?;
         let known = known.filter(|_| !invitation.leaves_branch);
         let is_removed_on_branch = invitation.leaves_branch && invitation.seq == 0;
-        let is_new_stay = begin_stay(db, &invitation.group, is_removed_on_branch)?;
+        let (me, statement) = (timeline::own_id(db)?, invitation.entry.statement());
+        let is_invited = Person::named(&me).is_some_and(|me| statement.acts.contains(&Act::Invite(me)));
+        let is_new_stay = begin_stay(db, &invitation.group, is_removed_on_branch, is_invited)?;
         let (seq, before) = (invitation.seq, namespace::values(db, IDENTITY)?);
         let joined_ms = invitation.entry.accepted_ms.unwrap_or_else(|| timeline::now_ms().unsigned_abs());
         let (inviter, shows_leaves) = (invitation.entry.author.clone(), invitation.entry.shows_leaves());
@@ -142,12 +148,11 @@ impl<'a> Work<'a> {
             work.finish_resync(seq, &members);
         }
         work.record.provenance = provenance.or(work.record.provenance.take());
-        let is_by_own_device = shows_leaves
-            && !work.record.has_unverified_leaves()
-            && person_of(&inviter.0) == person_of(&timeline::own_id(db)?);
+        let is_by_own_device =
+            shows_leaves && !work.record.has_unverified_leaves() && person_of(&inviter.0) == person_of(&me);
         work.record.unconfirmed |= is_new_stay && !is_by_own_device;
         if is_new_stay && !is_by_own_device {
-            let subject = person_of(&timeline::own_id(db)?).into();
+            let subject = person_of(&me).into();
             work.note_changes([Change { kind: ChangeKind::Joined, subject, by: inviter.0.clone() }]);
         }
         work.record.inviter = Some(inviter);
@@ -220,10 +225,17 @@ impl Base {
     }
 }
 
-/// Returns whether joining begins a new stay in the group, which needs the user's consent again. A branch that has removed this client
-/// ends a stay only if the client has asked to leave.
-fn begin_stay(db: &Connection, group: &GroupId, is_removed_on_branch: bool) -> Result<bool, Error> {
-    let has_left = |record: &GroupRecord| is_removed_on_branch && record.leaving && !record.has_new_leaf;
+/// Returns whether joining begins a new stay in the group, which needs the user's consent again. A branch that has removed this client,
+/// or a new invitation, ends a stay only if the client has asked to leave.
+fn begin_stay(
+    db: &Connection,
+    group: &GroupId,
+    is_removed_on_branch: bool,
+    is_invited: bool,
+) -> Result<bool, Error> {
+    let has_left = |record: &GroupRecord| {
+        record.leaving && (is_invited || (is_removed_on_branch && !record.has_new_leaf))
+    };
     let is_new = groups::read_record(db, group)?.is_none_or(|record| record.has_ended() || has_left(&record));
     if is_new {
         conversations::begin_stay(db, &group.into())?;

@@ -1,0 +1,117 @@
+//! What a member has signed about a handshake whose state this client does not hold: its statement, and a commit's GroupInfo.
+//!
+//! A key is trusted if its device has a leaf in the log, had one recently, or awaits one. A commit's GroupInfo names the keys of the devices that it adds, so
+//! trust follows a branch from one commit to the next, even after its states are deleted.
+
+use std::collections::BTreeSet;
+
+use group_log::{
+    ClientId, Content,
+    fork::BranchEntry,
+    group_info,
+    merge::{Device, SignedStatement, Statement},
+};
+use openmls::prelude::{
+    MlsMessageBodyIn, MlsMessageIn, OpenMlsSignaturePublicKey, Verifiable, group_info::VerifiableGroupInfo,
+    tls_codec::Deserialize,
+};
+use openmls_traits::{crypto::OpenMlsCrypto, types::SignatureScheme};
+
+use super::work::BranchWork;
+use crate::{
+    error::Error,
+    groups::common::{identity::client_id_of, seats, work::mls_group_id},
+    store::changes,
+};
+
+fn group_info_of(entry: &BranchEntry) -> Option<VerifiableGroupInfo> {
+    let Content::Commit(commit) = &entry.content else { return None };
+    match MlsMessageIn::tls_deserialize_exact(group_info::split(&commit.group_info).0).ok()?.extract() {
+        MlsMessageBodyIn::GroupInfo(group_info) => Some(group_info),
+        _ => None,
+    }
+}
+
+/// The clients and signature keys in a GroupInfo. Its signature does not cover a tree that is sent apart.
+fn leaves(group_info: &VerifiableGroupInfo) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let tree = group_info.extensions().ratchet_tree().into_iter().flat_map(|of| of.ratchet_tree().leaves());
+    tree.map(|leaf| (client_id_of(leaf.credential()), leaf.signature_key().as_slice()))
+}
+
+impl BranchWork<'_> {
+    /// The trusted key of an entry's author for which `has_signed` holds.
+    fn find_signer(
+        &self,
+        entry: &BranchEntry,
+        has_signed: impl Fn(&[u8], SignatureScheme) -> bool,
+    ) -> Result<Option<Device>, Error> {
+        let author = &entry.author;
+        let head = self.look_if_held(&self.record.state_id(), |head| {
+            let keys = seats(head, author.as_bytes()).into_iter().map(|seat| seat.signature_key);
+            (Vec::from_iter(keys), head.ciphersuite().signature_algorithm())
+        })?;
+        let Some((mut keys, scheme)) = head else { return Ok(None) };
+        // The fold decides whether a removed device had the right. It may only have signed out.
+        let former = self.record.former_members.iter().filter(|of| of.key.member == author.as_bytes());
+        keys.extend(former.map(|of| of.key.signature_key.clone()));
+        let device = |key: &[u8]| Device::with_key(author.clone(), key);
+        if let Some(log) = self.decided_roster().filter(|log| log.awaits(author))
+            && let Some(group_info) = group_info_of(entry)
+        {
+            let is_awaited = |(client, key): &(&[u8], &[u8])| {
+                *client == author.as_bytes() && log.awaited().contains(&device(key))
+            };
+            keys.extend(leaves(&group_info).find(is_awaited).map(|(_, key)| key.to_vec()));
+        }
+        Ok(keys.iter().find(|key| has_signed(key, scheme)).map(|key| device(key)))
+    }
+
+    /// The statement of the handshake `message`, with its signer.
+    pub(super) fn verify_statement(
+        &self,
+        entry: &BranchEntry,
+        message: &[u8],
+    ) -> Result<Option<(Device, Statement)>, Error> {
+        // A handshake that fails in a held state is invalid.
+        let signed = SignedStatement::of(message).filter(|_| !self.states.contains(&entry.parent));
+        let Some(SignedStatement { statement, signature }) = signed else { return Ok(None) };
+        let content = statement.to_be_signed(&self.group, &entry.parent, &entry.author);
+        let has_signed =
+            |key: &[u8], scheme| self.crypto.verify_signature(scheme, &content, key, &signature).is_ok();
+        Ok(self.find_signer(entry, has_signed)?.map(|signer| (signer, statement)))
+    }
+
+    /// A commit's GroupInfo, if its author has signed it for this group.
+    pub(super) fn verify_group_info(
+        &self,
+        entry: &BranchEntry,
+    ) -> Result<Option<VerifiableGroupInfo>, Error> {
+        let group_info = group_info_of(entry).filter(|of| *of.group_id() == mls_group_id(&self.group));
+        let Some(group_info) = group_info else { return Ok(None) };
+        let has_signed = |key: &[u8], scheme| {
+            OpenMlsSignaturePublicKey::new(key.into(), scheme)
+                .is_ok_and(|key| group_info.verify_no_out(self.crypto, &key).is_ok())
+        };
+        Ok(self.find_signer(entry, has_signed)?.map(|_| group_info))
+    }
+
+    /// The recipients of a commit's Welcome that its author has signed for.
+    pub(super) fn verify_additions(&self, entry: &BranchEntry) -> Result<BTreeSet<Device>, Error> {
+        let mut recipients: BTreeSet<_> = match &entry.content {
+            Content::Commit(commit) if !self.states.contains(&entry.parent) => {
+                commit.recipients.iter().map(|to| to.client_id.as_bytes()).collect()
+            }
+            _ => BTreeSet::new(),
+        };
+        if recipients.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        // Nothing ties the GroupInfo to the commit, so a gateway could attach an old one that has a device which was revoked since.
+        changes::departed(self.db, &self.group)?.iter().for_each(|gone| _ = recipients.remove(&gone[..]));
+        let Some(group_info) = self.verify_group_info(entry)? else { return Ok(BTreeSet::new()) };
+        let added = leaves(&group_info).filter(|(client, _)| recipients.contains(client));
+        Ok(added
+            .filter_map(|(client, key)| Some(Device::with_key(ClientId::new(client.to_vec()).ok()?, key)))
+            .collect())
+    }
+}
