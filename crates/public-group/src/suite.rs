@@ -118,6 +118,11 @@ impl Suite {
         };
         decoded.unwrap_or(SignatureKey::Unusable)
     }
+
+    /// Returns whether `key` has signed `content`, which has no MLS label.
+    pub fn has_signed(self, key: &[u8], content: &[u8], signature: &[u8]) -> bool {
+        self.signature_key(key).has_signed(content, signature)
+    }
 }
 
 pub(crate) enum SignatureKey {
@@ -142,16 +147,20 @@ impl SignatureKey {
         signed.put(label.as_bytes());
         signed.put_length(length);
         content.iter().for_each(|part| signed.put(part));
+        self.has_signed(&signed, signature)
+    }
+
+    fn has_signed(&self, signed: &[u8], signature: &[u8]) -> bool {
         match self {
             // OpenMLS calls `verify_strict`, which also rejects a key or an R of small order. `verify` accepts only a canonical R, so a
             // table lookup gives the same result and saves decompressing R.
             Self::Ed25519(key) => ed25519_dalek::Signature::from_slice(signature).is_ok_and(|signature| {
-                !SMALL_ORDER.contains(signature.r_bytes()) && key.verify(&signed, &signature).is_ok()
+                !SMALL_ORDER.contains(signature.r_bytes()) && key.verify(signed, &signature).is_ok()
             }),
             Self::P256(key) => p256::ecdsa::Signature::from_der(signature)
-                .is_ok_and(|signature| key.verify(&signed, &signature).is_ok()),
+                .is_ok_and(|signature| key.verify(signed, &signature).is_ok()),
             Self::P384(key) => p384::ecdsa::Signature::from_der(signature)
-                .is_ok_and(|signature| key.verify(&signed, &signature).is_ok()),
+                .is_ok_and(|signature| key.verify(signed, &signature).is_ok()),
             Self::Unusable => false,
         }
     }

@@ -104,7 +104,7 @@ impl Group {
         }
         let fold = self.with_states(move |states| {
             states.fold_log(&head)?;
-            let roster = states.fold_queue(&queue)?;
+            let roster = states.fold_queue(&head.state_id, &queue)?;
             states.roster.provisional = Some((version, roster.clone()));
             Ok::<_, StoreError>((roster, states.roster.log.as_mut().and_then(Folded::take_checkpoint)))
         });
@@ -175,7 +175,8 @@ impl States {
                 && let id = body.id()
                 && let Some(Recorded::Dead(dead)) = self.rows.recorded(&id)?
                 && let anchor = seq_of_epoch(&self.rows, dead.anchor_epoch)?
-                && let Some(handshake) = self.branch_handshake(id, &body, anchor, folded.replica.tree())?
+                && let Some(handshake) =
+                    self.branch_handshake(id, &body, anchor, (&record.state_after, folded.replica.tree()))?
             {
                 folded.edit().record(seq, anchor, &handshake, Outcome::Lost(author));
             }
@@ -204,9 +205,12 @@ impl States {
                     content,
                     facts: Default::default(),
                 };
-                if let Some(handshake) =
-                    self.branch_handshake(entry.id(), &entry, anchor, folded.replica.tree())?
-                {
+                if let Some(handshake) = self.branch_handshake(
+                    entry.id(),
+                    &entry,
+                    anchor,
+                    (&record.state_after, folded.replica.tree()),
+                )? {
                     folded.edit().record(seq, anchor, &handshake, Outcome::Proposed);
                 }
             }
@@ -217,6 +221,7 @@ impl States {
 
     fn fold_queue(
         &mut self,
+        head: &StateId,
         queue: &[(EntryId, BranchEntry, u64)],
     ) -> Result<Option<Arc<Replica>>, StoreError> {
         let Some((seq, log)) = self.roster.log.as_ref().map(|log| (log.seq, Arc::clone(&log.replica))) else {
@@ -224,7 +229,7 @@ impl States {
         };
         let mut queued = BTreeMap::new();
         for (id, entry, anchor) in queue {
-            queued.insert(*id, self.branch_handshake(*id, entry, *anchor, log.tree())?);
+            queued.insert(*id, self.branch_handshake(*id, entry, *anchor, (head, log.tree()))?);
         }
         let handshakes =
             queue.iter().filter_map(|(id, _, anchor)| Some((queued.get(id)?.as_ref()?, *anchor)));
@@ -239,7 +244,7 @@ impl States {
         id: EntryId,
         entry: &BranchEntry,
         anchor: u64,
-        head: &Tree,
+        (head_state, head): (&StateId, &Tree),
     ) -> Result<Option<Handshake>, StoreError> {
         if let Some(known) = self.roster.queued.remove(&id) {
             return Ok(known);
@@ -260,16 +265,23 @@ impl States {
             _ => return Ok(None),
         };
         let link = Handshake::link(id, entry.parent);
-        // No gateway could verify a commit without an author.
-        if entry.facts.author.is_none() || only_rotates_keys(message) {
+        if only_rotates_keys(message) {
             return Ok(Some(link));
         }
-        if let Some((before, after)) = self.tree(&entry.parent)?.zip(self.tree(&id.as_state())?) {
+        // No gateway could verify a commit without an author. Members believe its statement's signature, and so does this replica.
+        let is_verified = entry.facts.author.is_some();
+        if is_verified
+            && let Some((before, after)) = self.tree(&entry.parent)?.zip(self.tree(&id.as_state())?)
+        {
             return Ok(Some(Handshake::commit(place, (author, message), &before, &after)));
         }
         Ok(Some(match head.device_of(author).zip(SignedStatement::of(message)) {
-            Some((author, signed)) => Handshake::stated(id, entry.parent, author.clone(), signed.statement),
-            None => link,
+            Some((author, signed))
+                if is_verified || self.verifies_statement(head_state, entry, &signed)? =>
+            {
+                Handshake::stated(id, entry.parent, author.clone(), signed.statement)
+            }
+            _ => link,
         }))
     }
 }

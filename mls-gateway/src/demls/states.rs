@@ -13,6 +13,7 @@ use group_log::{
     fork::{BranchEntry, CommitFacts, ForkView, Recorded},
     group_info::{lacks_tree, with_tree},
     membership::{Evidence, Published},
+    merge::SignedStatement,
     roster::{Handshakes, Sender},
 };
 use lru::LruCache;
@@ -149,6 +150,21 @@ impl States {
     pub(crate) fn view(&mut self, at: &StateId, only: Option<u32>) -> Result<Option<TreeView>, StoreError> {
         self.keep_state(at)?;
         Ok(self.kept.get(at).map(|state| state.view(only)))
+    }
+
+    /// Whether the author of an entry has signed its statement, with the key that it has in the state `at`.
+    pub(super) fn verifies_statement(
+        &mut self,
+        at: &StateId,
+        entry: &BranchEntry,
+        signed: &SignedStatement,
+    ) -> Result<bool, StoreError> {
+        self.keep_state(at)?;
+        let content = signed.statement.to_be_signed(self.rows.id(), &entry.parent, &entry.author);
+        Ok(self
+            .kept
+            .get(at)
+            .is_some_and(|state| state.has_signed(&entry.author, &content, &signed.signature)))
     }
 
     /// The memory that it holds of what can be rebuilt, in bytes.

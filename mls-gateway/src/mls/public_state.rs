@@ -15,7 +15,7 @@ use group_log::{
     roles::Roles,
 };
 use public_group::{
-    CommittedProposal, Epoch, Invalid, PublicGroup, VerifiedProposal,
+    CommittedProposal, Epoch, Invalid, PublicGroup, Suite, VerifiedProposal,
     wire::{Content, Message, Proposal, PublicMessage, Sender},
 };
 
@@ -144,6 +144,14 @@ impl PublicState {
     /// The leaves that are not blank, by index.
     pub(crate) fn leaves(&self) -> BTreeMap<u32, Leaf> {
         self.current().tree().leaves().map(|(index, node)| (index, leaf(&node))).collect()
+    }
+
+    /// Whether a client's leftmost leaf has signed `content`.
+    pub(crate) fn has_signed(&self, client: &ClientId, content: &[u8], signature: &[u8]) -> bool {
+        let mut leaves = self.current().tree().leaves().map(|(_, node)| leaf(&node));
+        let signer = leaves.find(|leaf| leaf.client.as_ref() == Some(client));
+        let suite = Suite::try_from(self.current().context().cipher_suite).ok();
+        signer.zip(suite).is_some_and(|(signer, suite)| suite.has_signed(&signer.key, content, signature))
     }
 
     /// Its roles, if it has any.

@@ -39,6 +39,10 @@ impl GroupRows {
         Self { store, group }
     }
 
+    pub(crate) fn id(&self) -> &GroupId {
+        &self.group
+    }
+
     /// The storage that they are in.
     pub fn store(&self) -> &Arc<Store> {
         &self.store

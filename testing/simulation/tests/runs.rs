@@ -44,8 +44,8 @@ fn the_fixed_seeds_with_regions_keep_every_invariant() {
 
 #[test]
 fn the_fixed_histories_of_members_and_roles_keep_every_invariant() {
-    for seed in ["1", "9", "11", "13", "15", "19", "41", "45", "99", "127", "129", "150", "230"] {
-        keeps_every_invariant(&["--merges", "--seed", seed]);
+    for seed in [1, 9, 11, 13, 15, 19, 41, 45, 99, 127, 129, 150, 215, 230, 246, 292, 323, 333] {
+        keeps_every_invariant(&["--merges", "--seed", &seed.to_string()]);
     }
 }
 

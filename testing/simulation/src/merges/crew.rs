@@ -36,6 +36,8 @@ pub(super) struct Crew<'h> {
     pub(super) devices: Vec<Device>,
     pub(super) ledger: Ledger,
     pub(super) posts: Vec<Post>,
+    /// The places whose gateways have been registered for the group. No other can start a branch.
+    pub(super) served: Vec<Place>,
     /// What was wrong with the answers to calls.
     pub(super) faults: Vec<String>,
 }
@@ -92,6 +94,7 @@ impl<'h> Crew<'h> {
             devices: cast.devices().map(|_| Device::default()).collect(),
             ledger: Ledger::new(cast),
             posts: Vec::new(),
+            served: Vec::new(),
             faults: Vec::new(),
         };
         let homes = cast.devices().filter_map(|device| Some((device, cast.home(device)?)));
@@ -276,7 +279,9 @@ impl<'h> Crew<'h> {
         let is_accepted = matches!(answer, Some(Ok(()))) && failure.is_none();
         let is_in = self.ledger.at(place).is(Register::Presence(self.cast.owner(author)), Value::In);
         // A post keeps its place behind its author's invitations and removals.
-        if !is_accepted && is_in == Some(true) && !self.ledger.has_unanswered(author) {
+        let may_wait = self.ledger.has_unanswered(author)
+            || (self.ledger.is_cut_off(place) && !self.served.contains(&place));
+        if !is_accepted && is_in == Some(true) && !may_wait {
             let author = self.cast.name(author);
             self.faults
                 .push(format!("fallback: {text} of {author} was not accepted: {answer:?}, {failure:?}"));

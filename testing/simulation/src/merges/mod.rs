@@ -164,6 +164,13 @@ impl History<'_> {
                 "rest: the groups do not come to rest: {ends:?}"
             );
             sleep(LOOK_EVERY).await;
+            for crew in &mut self.crews {
+                let is_new = |place: &&Place| {
+                    !crew.served.contains(place) && self.network.is_registered(**place, &crew.id)
+                };
+                let new: Vec<_> = self.connected.iter().filter(is_new).copied().collect();
+                crew.served.extend(new);
+            }
             let before = ends;
             ends = self.crews.each_ref().map(|crew| self.network.agreed_end(&crew.id, &self.connected));
             let has_events = self.crews.each_mut().map(Crew::observe).contains(&true);

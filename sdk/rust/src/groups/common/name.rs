@@ -113,6 +113,7 @@ impl Base {
         if !may_retell {
             self.drop_retelling(&name);
         }
+        self.owes_name |= may_retell && self.shown_name().is_some_and(|shown| shown.text != name.text);
         let record = &self.record;
         let has_brought = record.inviter.as_ref().is_some_and(|inviter| inviter.0 == sender)
             || person_of(sender) == person_of(me.as_bytes());
@@ -167,7 +168,9 @@ impl Base {
         }
         let valid = &mut self.record.name;
         let retells = if judgement.holds {
-            judgement.is_missed && *valid == Some(name)
+            // Whoever tells an older name may have told it to a newcomer, who could not read the valid one.
+            let is_outdated = valid.as_ref().is_some_and(|valid| name < *valid && name.text != valid.text);
+            is_outdated || (judgement.is_missed && *valid == Some(name))
         } else if let Some(valid) =
             valid.as_mut().filter(|valid| name >= **valid && name.is_in_reach(Some(valid)))
         {

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use group_log::{
     ClientId, Content, EntryId, StateId,
+    flags::Flags,
     fork::BranchEntry,
+    merge::Person,
     person::person_of,
     roles::{Role, Roles},
 };
@@ -117,10 +119,16 @@ impl BranchWork<'_> {
         me: &ClientId,
     ) -> Result<(), Error> {
         let listed = backlogs::members(self.db, &self.group)?;
-        // The lost commit has decided about the list of a removal that is repeated here. A device that has left can no longer fetch that
+        // The lost handshake has decided about the list of a removal that is repeated here. A device that has left can no longer fetch that
         // commit, and assumes one.
+        let repeats_leave = |member: &[u8]| {
+            Flags::of(message).has(Flags::REPEATS_REMOVALS)
+                && Person::named(member).zip(self.decided_roster()).is_some_and(|(of, log)| log.has_left(&of))
+        };
         let is_owed = |member: &[u8]| {
-            listed.get(member) == Some(&true) || (self.record.leaving && member == me.as_bytes())
+            listed.get(member) == Some(&true)
+                || (self.record.leaving && member == me.as_bytes())
+                || repeats_leave(member)
         };
         let (repeated, new): (Vec<_>, Vec<_>) =
             self.removals_in(state.into()).partition(|removal| is_owed(&removal.member.0));

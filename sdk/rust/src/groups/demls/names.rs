@@ -57,7 +57,8 @@ impl BranchWork<'_> {
         let Some(log) = self.decided_roster().filter(|_| !self.is_banned(sender)) else { return Ok(false) };
         let is_permitted = may_name(log.roster().roles(), sender);
         let has_signed_out = recorded.author_device == AuthorDevice::RetiredAfterwards
-            && Person::named(sender).is_some_and(|person| log.holds(&Act::Invite(person)));
+            && Person::named(sender)
+                .is_some_and(|person| log.has_left(&person) || log.holds(&Act::Invite(person)));
         Ok((has_signed_out && is_permitted)
             || self.listed(made)?.is_some_and(|was_admin| was_admin || is_permitted))
     }
@@ -91,7 +92,12 @@ impl BranchWork<'_> {
             // This client is a member only on a branch.
             None => Judgement { holds: true, is_missed: false, may_retell: false },
         };
-        self.decide_name(name, sender, &judgement);
+        // A member that has joined since lacks the lists, so its rejection must not displace the name for the others.
+        if judgement.holds
+            || self.line(&made.parent).any(|at| self.is_in_log(&at) && self.states.contains(&at))
+        {
+            self.decide_name(name, sender, &judgement);
+        }
         if judgement.holds {
             self.notify_name(before, sender);
         } else if let Some(name) = self.changed_name(before) {
