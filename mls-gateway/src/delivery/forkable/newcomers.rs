@@ -248,6 +248,10 @@ impl Forkable {
         roster: Option<&Replica>,
         client: &ClientId,
     ) -> Result<Vec<Bytes>, GatewayError> {
+        // The roster knows people by name, and this one may be somebody else's by now.
+        if delivery.directory.was_erased(client) {
+            return Ok(Vec::new());
+        }
         let person = Person::of(client);
         let reader = match roster.filter(|roster| roster.knows(&person)) {
             Some(roster) if roster.awaits(client) => {
@@ -263,7 +267,7 @@ impl Forkable {
                 _ => return Ok(Vec::new()),
             },
         };
-        // The invitee may have been revoked or erased meanwhile, or have blocked its inviter.
+        // The invitee may have been revoked meanwhile, or have blocked its inviter.
         let visible = delivery.directory.accounts(&reader, &[client.person()]).await?.devices;
         Ok(visible.into_iter().map(|device| device.client_id).collect())
     }

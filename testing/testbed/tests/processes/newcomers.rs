@@ -233,6 +233,34 @@ async fn an_invitation_at_sea_does_not_reach_who_has_meanwhile_blocked_the_invit
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lost_invitation_does_not_reach_a_new_account_under_the_invitees_name() {
+    let ship = Ship::start(options()).await.unwrap();
+    let (ann, cid) = (aboard(&ship, "ann").await, ashore(&ship, "cid").await);
+    let (dee, eve) = (aboard(&ship, "dee;device=old").await, aboard(&ship, "eve").await);
+    let _running = [ann.start(), cid.start()];
+    let group = found_group(&[&ann, &cid]).await.unwrap();
+    until_copied(&ship, "dee").await;
+    until_copied(&ship, "eve").await;
+
+    ship.line.cut(Cut::Reset).unwrap();
+    ann.invite(&group, &[dee.id().clone(), eve.id().clone()]).await.unwrap();
+    cid.update(&group).await.unwrap();
+    ashore(&ship, "dee;device=laptop").await.delete_account().await.unwrap();
+    // A token from the second of the erasure is refused.
+    let sign_up = async || {
+        ship.cluster.certificates().unwrap().sign_in_again("dee").unwrap();
+        ship.client("dee;device=new", &ship.ashore(), Store::in_memory().unwrap()).await.ok()
+    };
+    eventually("a new account", STANDSTILL, sign_up).await.unwrap();
+    ship.line.up(Quality::default()).unwrap();
+
+    let is_repaired = || cid.group(&group).ok().filter(|view| view.members.len() > 2 && !view.repairing);
+    let mut members = until("the repair", STANDSTILL, is_repaired).await.unwrap().members;
+    members.sort();
+    assert_eq!(members, ["ann", "cid", "eve"].map(str::as_bytes));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn people_are_invited_at_a_site_with_the_longest_lease() {
     let ship = Ship::prepare(ShipOptions { has_lease: false, ..options() }).unwrap();
     ship.aboard(0).service().add_args(["--away-days", "365"].map(str::to_owned));

@@ -1,6 +1,6 @@
 //! The step that repairs a DeMLS group: one commit makes the owed removals, and moves the tree towards the roster.
 //!
-//! The gateway can prevent an addition, because it knows of blocks and revocations, and cannot cause one.
+//! The gateway can prevent an addition, because it knows of blocks and revocations. It cannot add a person, but names a person's devices.
 
 use group_log::{person::person_of, roles::Right};
 

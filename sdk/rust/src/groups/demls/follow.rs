@@ -401,7 +401,8 @@ fn lost(
                 true => Taken::NotEntitled,
                 false => work.take_commit(&made, &commit.message)?,
             };
-            let is_added = taken != Taken::Held && work.open_lost_welcome(body, me)?;
+            let is_added =
+                matches!(taken, Taken::NotEntitled | Taken::Removed) && work.open_lost_welcome(body, me)?;
             let known = work.node(&id)?.unwrap_or_else(|| made.node(me));
             let processed = known.processed || is_added || matches!(taken, Taken::Held | Taken::Removed);
             work.put_node(KnownEntry { processed, verdict: Some(verdict), ..known })?;
