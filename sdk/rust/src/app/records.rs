@@ -45,7 +45,7 @@ pub enum GroupStatus {
 pub enum Delivery {
     /// It is in this device's outbox, or has a `failure`.
     Sending,
-    /// A gateway without a quorum has accepted it. It is not lost, but its place in the timeline may change.
+    /// A gateway without a quorum has accepted it, and this device cannot confirm yet that it has arrived. Its place in the timeline may change.
     Provisional,
     /// It is in the log. In a DiMLS group, it is in its sender's stream.
     Sent,

@@ -168,7 +168,7 @@ impl Base {
         }
         let valid = &mut self.record.name;
         let retells = if judgement.holds {
-            // Whoever tells an older name may have told it to a newcomer, who could not read the valid one.
+            // A new member may have received this older name, and be unable to decrypt the current one.
             let is_outdated = valid.as_ref().is_some_and(|valid| name < *valid && name.text != valid.text);
             is_outdated || (judgement.is_missed && *valid == Some(name))
         } else if let Some(valid) =
