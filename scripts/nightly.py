@@ -84,6 +84,7 @@ CHECKS = [
     target("packages", 45),
     target("kubernetes", 45),
     simulation("voyages", 20, "--voyage any"),
+    simulation("merges", 20, "--merges"),
     simulation("regions", 15, "--regions"),
     simulation("simulation", 40, ""),
     *(Check(f"search-{part}", 30, f"make search ARGS={part}") for part in ("worlds", "walks", "membership", "merges")),

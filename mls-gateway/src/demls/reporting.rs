@@ -10,7 +10,7 @@ use concordat_proto::{
 };
 use group_log::{
     View,
-    fork::{Command, ForkView, Mode},
+    fork::{Command, ForkView, Mode, Recorded},
 };
 use tokio::time::{Instant, sleep_until};
 
@@ -132,6 +132,10 @@ impl Reporter<'_> {
             if let Some(next) = pace.next(times).filter(|next| Instant::now() < *next) {
                 return Ok(Some(next));
             }
+            // Somebody who is a member only on that branch has to write there until the log has it.
+            if !is_due && self.group.has_losing_branch().await? {
+                return Ok(None);
+            }
             let is_idle = self.group.core.lock().await.backlog.is_empty();
             if (is_idle || !is_due) && self.group.promise().await?.is_none() {
                 return Ok(None);
@@ -229,6 +233,17 @@ pub(super) fn unexpected<T>(outcome: Final) -> Result<T, GatewayError> {
 }
 
 impl Group {
+    /// Whether the queue has a commit whose parent the log has left behind.
+    async fn has_losing_branch(&self) -> Result<bool, StoreError> {
+        let (core, head) = (self.core.lock().await, self.head()?.map(|head| head.state_id));
+        for (_, commit) in core.unrecorded_commits().filter(|(_, commit)| Some(commit.parent) != head) {
+            if matches!(self.rows.recorded(&commit.parent.into())?, Some(Recorded::Canonical { .. })) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// The promised position, once the log has every entry that was accepted before the promise.
     async fn covered_promise(&self) -> Option<u64> {
         let core = self.core.lock().await;

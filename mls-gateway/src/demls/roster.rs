@@ -119,7 +119,7 @@ impl Group {
 }
 
 impl States {
-    fn tree(&mut self, state: &StateId) -> Result<Option<Tree>, StoreError> {
+    pub(super) fn tree(&mut self, state: &StateId) -> Result<Option<Tree>, StoreError> {
         Ok(self.view(state, None)?.map(|view| {
             let leaves = view.leaves.into_values();
             let devices = leaves.filter_map(|leaf| Some(Device::with_key(leaf.client?, &leaf.key))).collect();

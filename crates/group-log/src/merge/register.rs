@@ -71,7 +71,8 @@ impl Write {
 pub(super) struct Value {
     pub(super) allows: bool,
     pub(super) writes: Vec<Write>,
-    /// The sequence number of the last decision about the register, even a refused one. 0 if there was none.
+    /// The sequence number of the last decision about the register, even a refused one. 0 if there was none, or if
+    /// it was too old to be judged and may have overridden the writes.
     pub(super) decided: u64,
 }
 

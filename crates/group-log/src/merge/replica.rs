@@ -181,6 +181,11 @@ impl Replica {
         !self.roster().admits(device) && self.knows(device.person())
     }
 
+    /// Returns whether a device with this id has a leaf that stays, or awaits one.
+    pub fn includes(&self, client: &ClientId) -> bool {
+        self.awaits(client) || self.tree.device_of(client).is_some_and(|device| !self.excludes(device))
+    }
+
     /// Returns whether only excluded leaves are left to add the devices that are awaited.
     pub fn is_stranded(&self) -> bool {
         !self.awaited.is_empty() && self.tree.devices.iter().all(|device| self.excludes(device))

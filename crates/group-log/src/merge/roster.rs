@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Act, Author, Decision, Device, Notice, Person, Refusal, Register, Tree,
+    Act, Author, Decision, Device, Notice, Person, Refusal, Register, Seen, Tree,
     register::{Value, Write},
     tree::{first_roles, holders},
 };
@@ -101,8 +101,12 @@ impl Roster {
         for (act, authority) in acts.iter().zip(authority) {
             if let Err(reason) = authority.and_then(|()| self.check_target(act)) {
                 notices.push(Notice::Refused { entry: *entry, act: act.clone(), reason });
-                // A site may have repaired the tree for this act. Whether an act that is too old counts is unknown.
-                for register in act.registers().into_iter().filter(|_| reason != Refusal::TooOld) {
+                if reason == Refusal::TooOld {
+                    self.watch(seq, decision, act);
+                    continue;
+                }
+                // A site may have repaired the tree for this act.
+                for register in act.registers() {
                     let mut value = self.value(&register);
                     value.decided = seq;
                     self.registers.insert(register, value);
@@ -125,14 +129,32 @@ impl Roster {
         notices
     }
 
+    /// Older replicas may count an act that is too old for this one. It changes no value here, but [`Roster::follow`] can then tell which
+    /// writes it has overridden, or when it is overridden itself.
+    fn watch(&mut self, seq: u64, Decision { entry, author, seen, .. }: &Decision, act: &Act) {
+        for register in act.registers() {
+            let mut value = self.value(&register);
+            let is_unseen = |write: &Write| write.entry.is_some() && !write.is_in(seen);
+            match (value.allows, act.allows()) {
+                (true, true) if self.check_authority(author, act).is_ok() => {
+                    value.write(Write { entry: Some(*entry), seq }, true, &Seen::default());
+                    value.decided = seq;
+                }
+                (true, false) if value.writes.iter().any(is_unseen) => value.decided = 0,
+                _ => continue,
+            }
+            self.registers.insert(register, value);
+        }
+    }
+
     /// Folds what a canonical commit does to the tree, after its decision if it has one. Its author had the log up
     /// to `position`, or states 0 for a change that is not in its own roster.
     ///
     /// This changes nothing about a register that was decided after `position`, and a repair changes nothing in a
     /// replica that has all decisions. Any other replica takes over the result, so that no two repair the tree
-    /// back and forth.
-    pub fn follow(&mut self, position: u64, before: &Tree, after: &Tree) -> Option<Notice> {
-        let acts = self.acts_to_follow(position, before, after);
+    /// back and forth, and learns from it which writes were overridden.
+    pub fn follow(&mut self, position: u64, before: &Tree, after: &Tree) -> Vec<Notice> {
+        let (acts, mut notices) = (self.acts_to_follow(position, before, after), Vec::new());
         // No commit can take the roles away again, even if their decision was refused.
         if after.roles.is_some() {
             self.start_roles();
@@ -142,9 +164,16 @@ impl Roster {
                 continue;
             }
             for register in act.registers() {
-                if self.allows(&register) != act.allows() {
-                    self.replace(register, position, act.allows());
+                let Value { allows, writes, decided } = self.value(&register);
+                if allows == act.allows() {
+                    continue;
                 }
+                let disputed = writes.iter().filter_map(|write| write.entry).filter(|_| decided == 0);
+                notices.extend(
+                    disputed
+                        .map(|entry| Notice::Overridden { entry: Some(entry), act: register.allowing_act() }),
+                );
+                self.replace(register, position, act.allows());
             }
         }
         let order: Vec<_> = after.people().into_iter().chain(self.people().cloned()).collect();
@@ -152,7 +181,8 @@ impl Roster {
         self.by_place =
             (0..).zip(order.into_iter().filter(|person| unplaced.remove(person).is_some())).collect();
         self.members = self.by_place.iter().map(|(place, person)| (person.clone(), *place)).collect();
-        self.name_heir(position).map(Notice::Heir)
+        notices.extend(self.name_heir(position).map(Notice::Heir));
+        notices
     }
 
     /// Returns the acts of a commit that depend on nothing which was decided after `position`.

@@ -306,8 +306,8 @@ fn as_member(
     }
     if let Some(item) = item {
         // A fallback state is checked for these removals by itself.
-        let excluded = if at.gateway == GatewayState::Current { at.excluded } else { Removals::None };
-        match (excluded, at.revoked) {
+        let is_current = at.gateway == GatewayState::Current;
+        match if is_current { (at.excluded, at.revoked) } else { (Removals::None, RevokedMembers::Absent) } {
             (Removals::Make, _) => return (Step::Repair, Log::Fresh),
             (Removals::Wait, _) => return (Step::Blocked(Blocked::RemovalsFirst), Log::Fresh),
             (_, RevokedMembers::Unknown | RevokedMembers::Present) => {

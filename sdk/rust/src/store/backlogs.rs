@@ -7,12 +7,15 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{Rank, timeline::clamp};
 use crate::{
-    limits::{MAX_BACKLOG_MESSAGES, MAX_BACKLOGS},
+    limits::{MAX_BACKLOG_MESSAGES, MAX_BACKLOGS, MAX_PROVISIONAL_NAMES},
     model::{
         StoreError,
         backlog::{Backlogs, ID_BYTES},
     },
 };
+
+/// The key of the list of names. No device has an empty id.
+const NAMES: &[u8] = b"";
 
 /// An SQL condition: the row `m` of `messages` is listed, or is later than its sender's removal on a lost branch.
 pub(super) fn is_listed() -> String {
@@ -22,7 +25,7 @@ pub(super) fn is_listed() -> String {
     )
 }
 
-/// Lists the `names` and the messages of these senders that this device has, and that the log has not placed yet.
+/// Lists all `names`, and the messages of these senders that this device has, and that the log has not placed yet.
 pub(crate) fn undecided(
     db: &Connection,
     group: &GroupId,
@@ -37,7 +40,7 @@ pub(crate) fn undecided(
         Ok((row.get::<_, Vec<u8>>(0)?, EntryId(row.get(1)?)))
     })?;
     let meant =
-        names.map(Ok).chain(rows).filter(|row| row.as_ref().map_or(true, |(sender, _)| is_meant(sender)));
+        names.map(Ok).chain(rows.filter(|row| row.as_ref().map_or(true, |(sender, _)| is_meant(sender))));
     Ok(Backlogs::new(meant.take(MAX_BACKLOG_MESSAGES).collect::<Result<Vec<_>, _>>()?))
 }
 
@@ -55,6 +58,20 @@ pub(crate) fn write(
         params![group.as_bytes(), member, clamp(seq), is_admin, ids],
     )?;
     trim(db, group)
+}
+
+/// Adds the names at the front of a list to those that count although their senders have lost the permission.
+pub(crate) fn add_names(db: &Connection, group: &GroupId, seq: u64, ids: &[u8]) -> Result<(), StoreError> {
+    let mut query = db.prepare_cached("SELECT ids FROM backlogs WHERE group_id = ?1 AND member = ?2")?;
+    let older: Option<Vec<u8>> =
+        query.query_row(params![group.as_bytes(), NAMES], |row| row.get(0)).optional()?;
+    let names = ids.iter().take(MAX_PROVISIONAL_NAMES * ID_BYTES).copied();
+    let all: Vec<_> = names.chain(older.unwrap_or_default()).take(MAX_BACKLOG_MESSAGES * ID_BYTES).collect();
+    write(db, group, seq, NAMES, false, &all)
+}
+
+pub(crate) fn has_name(db: &Connection, group: &GroupId, entry: &EntryId) -> Result<bool, StoreError> {
+    Ok(find(db, group, NAMES, entry)?.is_some())
 }
 
 /// The entry `seq` has recorded a lost commit whose removal of a device is owed.
@@ -128,9 +145,10 @@ pub(crate) fn note_admin(db: &Connection, group: &GroupId, number: u64) -> Resul
 
 /// The devices that have a list, and whether the removal of each is owed.
 pub(crate) fn members(db: &Connection, group: &GroupId) -> Result<BTreeMap<Vec<u8>, bool>, StoreError> {
-    let mut query = db.prepare_cached("SELECT member, is_owed FROM backlogs WHERE group_id = ?1")?;
+    let mut query =
+        db.prepare_cached("SELECT member, is_owed FROM backlogs WHERE group_id = ?1 AND member != ?2")?;
     Ok(query
-        .query_map([group.as_bytes()], |row| Ok((row.get(0)?, row.get(1)?)))?
+        .query_map(params![group.as_bytes(), NAMES], |row| Ok((row.get(0)?, row.get(1)?)))?
         .collect::<Result<_, _>>()?)
 }
 

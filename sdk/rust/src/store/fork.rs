@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     intents::{Action, Origin, StoredIntent},
-    limits::MAX_SEEN_DECISIONS,
+    limits::{MAX_BRANCH_ADDITIONS, MAX_SEEN_DECISIONS},
     model::{MemberId, MemberKey, hexed},
 };
 
@@ -237,6 +237,11 @@ impl ForkRecord {
         self.welcome.iter_mut().for_each(|welcome| welcome.is_only_way_in = false);
     }
 
+    /// The log has removed this client, whom a branch has added again.
+    pub(crate) fn note_out_of_log(&mut self) {
+        self.welcome.iter_mut().for_each(|welcome| welcome.is_only_way_in = true);
+    }
+
     /// Returns the state that this client currently operates in.
     pub fn current(&self) -> Option<StateId> {
         StateId::from_slice(&self.current).ok()
@@ -267,6 +272,12 @@ impl ForkRecord {
             member: MemberId(member),
             is_leave,
         });
+    }
+
+    /// Keeps the newest ones.
+    pub(crate) fn note_additions(&mut self, additions: impl IntoIterator<Item = Addition>) {
+        self.additions.extend(additions);
+        self.additions.drain(..self.additions.len().saturating_sub(MAX_BRANCH_ADDITIONS));
     }
 
     /// Whether one of these commits removed such a member, as far as they were read.

@@ -2,6 +2,7 @@
 //! a gateway dies while it holds a branch; the sites come back, one of them late; and in the end everybody is in one state.
 
 mod acts;
+mod handover;
 mod proof;
 mod report;
 mod script;
@@ -30,7 +31,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<bool> {
     let seed = args.seed.unwrap_or_else(|| rand::random::<u32>().into());
     progress.done(&format!("act two: the network splits; seed {seed}"));
     let world = World::start(args.groups_per_kind(), seed, &progress).await?;
-    let outcome = play(&world, &progress).await;
+    let outcome = play(&world, args.keep, &progress).await;
     for member in world.groups.iter().flat_map(|group| group.everybody()) {
         member.stop().await;
     }
@@ -42,7 +43,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<bool> {
     outcome
 }
 
-async fn play(world: &World, progress: &Progress) -> anyhow::Result<bool> {
+async fn play(world: &World, keeps_dir: bool, progress: &Progress) -> anyhow::Result<bool> {
     let mut steps = Steps::default();
     script::together(&world.groups).await;
     progress.done("everybody has spoken");
@@ -89,6 +90,7 @@ async fn play(world: &World, progress: &Progress) -> anyhow::Result<bool> {
         let wrong = crate::proof::access(&world.cluster, &group.id, &group.views(), everybody).await?;
         findings.extend(wrong.iter().map(|what| format!("{}: {what}", group.name)));
     }
+    findings.extend(handover::run(keeps_dir, progress).await?);
     // Only if nothing else is wrong: a busy machine explains slowness, and must not excuse anything else.
     if findings.is_empty() {
         findings.append(&mut steps.findings);

@@ -17,7 +17,8 @@ pub(super) fn print(steps: &Steps, proofs: &[Proof], findings: &[String]) {
     verdict(
         findings,
         "all members of every group are in one state with one epoch authenticator; every message of every side was read by\n\
-         everyone entitled to it; nobody who was removed is back; plain MLS groups never forked; nothing is retained.",
+         everyone entitled to it; nobody who was removed is back; plain MLS groups never forked; nothing is retained;\n\
+         a handover and a removal from a new device hold, although their branch has lost.",
     );
 }
 

@@ -63,7 +63,7 @@ impl Crew<'_> {
     }
 
     fn check_roster(&self, shown: &Shown, faults: &mut Vec<String>) {
-        let view = self.ledger.at(Place::Shore);
+        let view = self.ledger.at_end();
         for (register, value) in &shown.registers {
             let allowed = view.values(*register);
             if !allowed.contains(value) {
@@ -133,7 +133,8 @@ impl Crew<'_> {
         for reader in self.cast.devices() {
             let name = self.cast.name(reader);
             let lacks_it = timelines.get(&reader).is_some_and(|timeline| !timeline.contains_key(text));
-            if must_arrive && has_stayed(reader) && lacks_it {
+            let has_yet_to_join = post.absent.contains(&reader) && self.ledger.was_invited_without(reader);
+            if must_arrive && has_stayed(reader) && lacks_it && !has_yet_to_join {
                 faults.push(format!("delivery: {name} does not show {text} of {author}"));
             }
             if since.is(presence(reader), Value::Out) == Some(true)
@@ -145,6 +146,9 @@ impl Crew<'_> {
         let own = timelines.get(&post.author).and_then(|timeline| timeline.get(text));
         if own.is_some_and(|item| item.delivery == Delivery::Sent) && !timelines[&ANN].contains_key(text) {
             faults.push(format!("status: {author} shows {text} as sent, and Ann does not have it"));
+        }
+        if own.is_some_and(|item| item.delivery == Delivery::Sending && item.failure.is_none()) {
+            faults.push(format!("fallback: {text} of {author} still waits"));
         }
         // A device whose person was out meanwhile may have skipped the entry.
         let was_never_out = self.ledger.ever_since(Knowledge::AT_START).has_stayed(post.author);

@@ -47,6 +47,7 @@ pub(super) struct Device {
     place: Option<Place>,
     process: Option<(App, Events)>,
     is_retired: bool,
+    has_moved: bool,
     /// The texts that it has decrypted, whether or not it shows them.
     pub(super) read: BTreeSet<String>,
     /// The subjects of the changes that it was told have failed.
@@ -60,6 +61,8 @@ pub(super) struct Post {
     place: Place,
     pub(super) knew: Knowledge,
     pub(super) is_accepted: bool,
+    /// The devices that did not show `member`, and were closed or at another place that was cut off.
+    pub(super) absent: Vec<DeviceId>,
     /// Its gateway was evicted before it had reported the post, so only its author can deliver it.
     pub(super) is_late: bool,
     is_reported: bool,
@@ -212,6 +215,7 @@ impl<'h> Crew<'h> {
         app.run();
         if let Some(from) = from {
             self.ledger.leak(from, place);
+            self.devices[device.0].has_moved |= from != place;
             return Ok(());
         }
         let is_out =
@@ -280,6 +284,7 @@ impl<'h> Crew<'h> {
         let is_in = self.ledger.at(place).is(Register::Presence(self.cast.owner(author)), Value::In);
         // A post keeps its place behind its author's invitations and removals.
         let may_wait = self.ledger.has_unanswered(author)
+            || (self.devices[author.0].has_moved && self.ledger.may_lack_removal(place))
             || (self.ledger.is_cut_off(place) && !self.served.contains(&place));
         if !is_accepted && is_in == Some(true) && !may_wait {
             let author = self.cast.name(author);
@@ -287,7 +292,13 @@ impl<'h> Crew<'h> {
                 .push(format!("fallback: {text} of {author} was not accepted: {answer:?}, {failure:?}"));
         }
         let (knew, is_reported) = (self.ledger.knowledge(place), !self.ledger.is_cut_off(place));
-        self.posts.push(Post { text, author, place, knew, is_accepted, is_late: false, is_reported });
+        let is_absent = |device: &DeviceId| {
+            let Device { place: at, process, .. } = &self.devices[device.0];
+            let is_apart = at.is_none_or(|at| at != place && (self.ledger.is_cut_off(at) || !is_reported));
+            !self.shows_member(*device) && (process.is_none() || is_apart)
+        };
+        let absent = self.cast.devices().filter(is_absent).collect();
+        self.posts.push(Post { text, author, place, knew, is_accepted, absent, is_late: false, is_reported });
     }
 
     pub(super) async fn rotate(&self) -> anyhow::Result<()> {
@@ -299,9 +310,7 @@ impl<'h> Crew<'h> {
 
     /// The place is connected again, and has reported everything.
     pub(super) fn note_heal(&mut self, place: Place, was_evicted: bool) {
-        if was_evicted {
-            self.ledger.doubt_late_names(place, |device| self.devices[device.0].process.is_some());
-        }
+        self.ledger.doubt_names(place, was_evicted, |device| self.devices[device.0].process.is_some());
         self.ledger.heal(place);
         for post in self.posts.iter_mut().filter(|post| post.place == place && !post.is_reported) {
             (post.is_reported, post.is_late) = (true, was_evicted);

@@ -79,6 +79,8 @@ pub(super) struct Decision {
     is_made: bool,
     /// A gateway with a quorum has accepted it.
     is_final: bool,
+    /// What the log had for certain, when this decision could first reach it from a place that was cut off.
+    behind: Set,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,6 +101,8 @@ pub(super) struct View<'l> {
     knows: Knowledge,
     /// Decisions that count in every order.
     certain: Set,
+    /// Decisions that count in no order.
+    refused: Set,
 }
 
 fn bit(index: usize) -> Set {
@@ -130,8 +134,15 @@ impl Ledger {
             writes.push((Register::Device(device), value));
         }
         let knew = Knowledge { sure: 0, maybe: 0 };
-        let creation =
-            Decision { author: ANN, change: Change::Rename(0), writes, knew, is_made: true, is_final: true };
+        let creation = Decision {
+            author: ANN,
+            change: Change::Rename(0),
+            writes,
+            knew,
+            is_made: true,
+            is_final: true,
+            behind: 0,
+        };
         Self {
             owners: cast.devices().map(|device| cast.owner(device)).collect(),
             decisions: vec![creation],
@@ -160,17 +171,34 @@ impl Ledger {
 
     pub(super) fn heal(&mut self, place: Place) {
         if let Some(Knowledge { sure, maybe }) = self.cut_off[place as usize].take() {
+            self.may_report(maybe);
             self.cluster.sure |= sure;
-            self.cluster.maybe |= maybe;
         }
     }
 
-    /// The gateway of a place was evicted before it had reported everything. A name is a message, so only its author can deliver it then.
-    pub(super) fn doubt_late_names(&mut self, place: Place, is_running: impl Fn(DeviceId) -> bool) {
+    fn may_report(&mut self, set: Set) {
+        let new = set & !self.cluster.maybe & !self.unanswered;
+        for (_, decision) in self.decisions.iter_mut().enumerate().filter(|(index, _)| has(new, *index)) {
+            decision.behind = self.cluster.sure;
+        }
+        self.cluster.maybe |= set;
+    }
+
+    /// A name is a message, and is reported behind all changes. It is lost with a revoked device. After an eviction only its author can
+    /// deliver it, and needs the permission for that.
+    pub(super) fn doubt_names(
+        &mut self,
+        place: Place,
+        was_evicted: bool,
+        is_running: impl Fn(DeviceId) -> bool,
+    ) {
         let unreported = self.knowledge(place).maybe & !self.cluster.sure;
-        let is_lost = |(_, decision): &(usize, &Decision)| {
-            let has_stayed = self.ever_since(decision.knew).has_stayed(decision.author);
-            matches!(decision.change, Change::Rename(_)) && !(has_stayed && is_running(decision.author))
+        let is_lost = |(_, Decision { author, change, knew, .. }): &(usize, &Decision)| {
+            let since = self.ever_since(*knew);
+            let can_resend = since.permits(*author, *change) == Some(true) && is_running(*author);
+            matches!(change, Change::Rename(_))
+                && ((was_evicted && !can_resend)
+                    || since.is(Register::Device(*author), Value::Revoked) != Some(false))
         };
         let lost: Vec<_> = self.among(unreported).filter(is_lost).map(|(index, _)| index).collect();
         lost.into_iter().for_each(|index| self.decisions[index].is_made = false);
@@ -178,7 +206,11 @@ impl Ledger {
 
     /// Any part of what one place knows may have reached the other.
     pub(super) fn leak(&mut self, from: Place, to: Place) {
-        self.knowledge_mut(to).maybe |= self.knowledge(from).maybe;
+        let set = self.knowledge(from).maybe;
+        match &mut self.cut_off[to as usize] {
+            Some(knowledge) => knowledge.maybe |= set,
+            None => self.may_report(set),
+        }
     }
 
     /// Notes a call that was not refused.
@@ -202,6 +234,7 @@ impl Ledger {
             knew,
             is_made,
             is_final: !self.is_cut_off(place),
+            behind: 0,
         });
     }
 
@@ -229,12 +262,24 @@ impl Ledger {
     /// The group as a place has it now.
     pub(super) fn at(&self, place: Place) -> View<'_> {
         let knows = self.knowledge(place);
-        View { ledger: self, knows, certain: self.certain(knows.maybe) }
+        View { ledger: self, knows, certain: self.certain(knows.maybe), refused: 0 }
+    }
+
+    /// The group after all reports, without the decisions whose authors had lost the permission in the log before them.
+    pub(super) fn at_end(&self) -> View<'_> {
+        let end = self.at(Place::Shore);
+        let reported = self.among(Set::MAX).filter(|(_, decision)| decision.behind != 0);
+        let refused = reported.fold(0, |refused, (index, decision)| {
+            let knows = Knowledge { sure: decision.behind, maybe: self.not_after(index, Set::MAX) };
+            let permits = View { knows, refused, ..end }.permits(decision.author, decision.change);
+            refused | Set::from(permits == Some(false)) << index
+        });
+        View { refused, ..end }
     }
 
     /// The group as somebody had it who knew this, without the decisions that may have been voided since.
     pub(super) fn in_hindsight(&self, knows: Knowledge) -> View<'_> {
-        View { ledger: self, knows, certain: self.certain(Set::MAX) }
+        View { ledger: self, knows, certain: self.certain(Set::MAX), refused: 0 }
     }
 
     /// Everything that the group has been, anywhere, since somebody knew this.
@@ -261,6 +306,23 @@ impl Ledger {
         self.among(self.unanswered).any(|(_, of)| of.author == device && of.change != Change::SignIn)
     }
 
+    /// Whether somebody may have brought a removal from another place that was cut off, and this place may be unable to verify it.
+    pub(super) fn may_lack_removal(&self, place: Place) -> bool {
+        let Knowledge { sure, maybe } = self.knowledge(place);
+        let removes = |decision: &Decision| decision.writes.iter().any(|(_, value)| *value == Value::Out);
+        self.is_cut_off(place) && self.among(maybe & !sure).any(|(_, of)| !of.is_final && removes(of))
+    }
+
+    /// Whether a device's person was invited by somebody who may not have known of that device. It then has to join by itself.
+    pub(super) fn was_invited_without(&self, device: DeviceId) -> bool {
+        let invitation = Change::Invite(self.owners[device.0]);
+        let mut sign_ins =
+            self.among(Set::MAX).filter(|(_, of)| of.author == device && of.change == Change::SignIn);
+        sign_ins.any(|(index, _)| {
+            self.among(Set::MAX).any(|(_, of)| of.change == invitation && !has(of.knew.sure, index))
+        })
+    }
+
     pub(super) fn len(&self) -> usize {
         self.decisions.len() - 1
     }
@@ -273,12 +335,17 @@ impl Ledger {
         self.among(by).any(|(_, other)| other.value(register).is_some() && has(other.knew.maybe, index))
     }
 
+    /// The other decisions of `scope` that can come before this one.
+    fn not_after(&self, index: usize, scope: Set) -> Set {
+        let later = self.among(scope).filter(|(_, other)| has(other.knew.sure, index));
+        later.fold(scope & !bit(index), |others, (later, _)| others & !bit(later))
+    }
+
     /// The decisions whose authors have the permission in every order of `scope` that keeps what each of them knew.
     fn certain(&self, scope: Set) -> Set {
         self.among(scope).filter(|(_, decision)| decision.is_made).fold(0, |certain, (index, decision)| {
-            let later = self.among(scope).filter(|(_, other)| has(other.knew.sure, index));
-            let maybe = later.fold(scope & !bit(index), |maybe, (later, _)| maybe & !bit(later));
-            let before = View { ledger: self, knows: Knowledge { sure: decision.knew.sure, maybe }, certain };
+            let knows = Knowledge { sure: decision.knew.sure, maybe: self.not_after(index, scope) };
+            let before = View { ledger: self, knows, certain, refused: 0 };
             let counts = decision.is_final || before.permits(decision.author, decision.change) == Some(true);
             certain | Set::from(counts) << index
         })
@@ -288,7 +355,7 @@ impl Ledger {
 impl View<'_> {
     /// A decision replaces the values that it has seen. Of those that remain, the most restrictive holds, or any name.
     pub(super) fn values(&self, register: Register) -> BTreeSet<Value> {
-        let Self { ledger, knows, certain } = *self;
+        let Self { ledger, knows, certain, refused } = *self;
         let writers = |set| {
             ledger
                 .among(set)
@@ -301,7 +368,8 @@ impl View<'_> {
                     || prevails && !ledger.may_be_replaced(other, register, knows.maybe)
             })
         };
-        let possible = writers(knows.maybe).filter(|(index, _, value)| !is_ruled_out(*index, *value));
+        let possible =
+            writers(knows.maybe & !refused).filter(|(index, _, value)| !is_ruled_out(*index, *value));
         possible.map(|(_, _, value)| value).collect()
     }
 

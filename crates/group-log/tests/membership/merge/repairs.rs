@@ -262,7 +262,9 @@ impl World {
         for (start, replica) in self.replicas.iter_mut().enumerate() {
             let merged = decision.iter().flat_map(|decision| replica.merge(self.seq, decision));
             let mut all: Vec<_> = merged.collect();
-            all.extend(wins.then(|| replica.follow(*position, &before.tree, &after.tree)).flatten());
+            all.extend(
+                wins.then(|| replica.follow(*position, &before.tree, &after.tree)).into_iter().flatten(),
+            );
             notices.extend(all.into_iter().filter(|_| start == 0));
         }
         if let Some((decided, decision)) = self.decided.as_mut().zip(decision.as_ref()) {

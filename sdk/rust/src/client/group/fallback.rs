@@ -3,11 +3,12 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
 
 use concordat_proto::{gateway::v1::Mode, log::v1::Reason};
-use group_log::{EntryId, StateId};
+use group_log::{EntryId, StateId, person::person_of};
 
 use super::{
     GroupDriver,
     drive::{Flow, Planned, Run},
+    revoked::Listed,
 };
 use crate::{
     error::Error,
@@ -16,7 +17,7 @@ use crate::{
         demls::{self, Fallback, Obstacle},
     },
     intents::{GatewayState, Step},
-    limits::BRANCH_IDS,
+    limits::{BRANCH_IDS, GONE_WAIT},
     model::CallError,
 };
 
@@ -61,7 +62,11 @@ impl GroupDriver<'_> {
             let state = state.ok_or_else(|| demls::gateway_is_behind(Obstacle::NoCommonState))?;
             let own = self.with_branches(|work| work.own_messages_in(&state))?;
             let skips_keys = self.held_by_gateway(&own).await?.0.len() < own.len();
-            run.fallback = Some(Fallback { state, skips_keys });
+            let listed = self.list_revoked_in(Some(state), run, &[], GONE_WAIT).await?;
+            let Listed { revoked: mut due, new_devices, .. } = listed.unwrap_or_default();
+            // Only a member in that state adds a successor, and until then the old leaf holds its owner's place.
+            due.retain(|leaf| new_devices.iter().all(|new| person_of(&new.0) != person_of(&leaf.client)));
+            run.fallback = Some(Fallback { state, skips_keys, due });
         }
         self.state().is_gateway_behind.store(is_behind, Relaxed);
         Ok(Flow::Next)

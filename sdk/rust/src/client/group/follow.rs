@@ -351,12 +351,28 @@ impl GroupDriver<'_> {
                 biased;
                 first = stream.next() => first,
                 () = self.until_invitation_loses_state() => None,
+                () = self.until_added_again(progress.membership) => None,
             };
             let Some(first) = first else { return Ok(()) };
             Box::pin(self.process_batch(first, &mut stream, &mut progress)).await?;
             backoff.reset();
             if !self.follows() {
                 return Ok(());
+            }
+        }
+    }
+
+    /// Waits until a client that was added on a branch has a new leaf. It can then read entries that its subscription has passed.
+    async fn until_added_again(&self, before: Option<u64>) {
+        let state = self.state();
+        loop {
+            let changed = state.changed.notified();
+            match self.record() {
+                Ok(record) if record.fork.as_ref().is_none_or(|fork| fork.welcome.is_none()) => {
+                    std::future::pending().await
+                }
+                Ok(record) if membership(&record).is_some_and(|now| Some(now) != before) => return,
+                _ => changed.await,
             }
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concordat_proto::{convert::DUE, gateway::v1::ListGoneMembersRequest};
-use group_log::GroupId;
+use group_log::{GroupId, StateId};
 
 use super::{
     GroupDriver,
@@ -145,13 +145,20 @@ impl GroupDriver<'_> {
         lost: &[MemberId],
         wait: Duration,
     ) -> Result<Option<Listed>, Error> {
+        self.list_revoked_in(self.record()?.stands_in(), run, lost, wait).await
+    }
+
+    pub(super) async fn list_revoked_in(
+        &self,
+        state: Option<StateId>,
+        run: &Run,
+        lost: &[MemberId],
+        wait: Duration,
+    ) -> Result<Option<Listed>, Error> {
         let lost_invitees = lost.iter().map(|id| id.0.clone().into()).collect();
         let record = self.record()?;
-        let state_id = record
-            .stands_in()
-            .filter(|_| record.may_branch())
-            .map(|state| state.to_bytes())
-            .unwrap_or_default();
+        let state_id =
+            state.filter(|_| record.may_branch()).map(|state| state.to_bytes()).unwrap_or_default();
         let ask = self.transport().list_gone_members(ListGoneMembersRequest {
             group_id: self.group.to_bytes(),
             state_id,

@@ -56,12 +56,18 @@ impl BranchWork<'_> {
         self.undecided_of(me, |sender| self.may_list(me, sender))
     }
 
-    /// What a commit lists. If it repeats an owed removal, the lost commit has done that.
-    pub(super) fn backlog_to_remove(&self, plan: &Plan, me: &ClientId) -> Result<Backlogs, Error> {
+    /// What a commit lists. If it repeats an owed removal, the lost commit has done that. One that `restricts` lists at least the
+    /// names, whose senders may lose the permission by it.
+    pub(super) fn backlog_of_commit(
+        &self,
+        plan: &Plan,
+        restricts: bool,
+        me: &ClientId,
+    ) -> Result<Backlogs, Error> {
         let is_owed = |member: &[u8]| self.fork.owed.iter().any(|owed| owed.member.0 == member);
         let removed = plan.removed.values().map(Vec::as_slice);
         let removed: BTreeSet<_> = removed.filter(|member| !is_owed(member) && !plan.bans(member)).collect();
-        if removed.is_empty() {
+        if removed.is_empty() && !restricts {
             return Ok(Backlogs::default());
         }
         self.undecided_of(me, |sender| removed.contains(sender))

@@ -18,7 +18,10 @@ use crate::{
     event::EventKind,
     groups::common::work::authenticator,
     model::Place,
-    store::{Resolution, Status, Verdict, branch_entries::KnownEntry},
+    store::{
+        Resolution, Status, Verdict,
+        branch_entries::{self, KnownEntry},
+    },
 };
 
 /// What was new about a branch entry.
@@ -144,6 +147,24 @@ pub(super) fn advance(
         by: by.to_vec(),
     });
     work.propose_again();
+    Ok(())
+}
+
+/// Follows the commits after the current state that were processed while this client stood elsewhere.
+pub(super) fn advance_to_end(work: &mut BranchWork<'_>) -> Result<(), Error> {
+    while let Some(current) = work.fork.current().filter(|_| work.record.status == Status::Active) {
+        let continues = |node: &&KnownEntry| {
+            node.parent == current
+                && node.processed
+                && node.verdict.is_none()
+                && work.states.contains(&node.id.as_state())
+        };
+        let next = work.nodes.values().find(continues).map(|node| node.id);
+        let Some(next) = next.filter(|next| !work.is_dead(&next.as_state())) else { break };
+        let by =
+            branch_entries::body(work.db, &work.group, &next)?.map(|body| body.author).unwrap_or_default();
+        advance(work, next.as_state(), &current, &by)?;
+    }
     Ok(())
 }
 

@@ -21,19 +21,20 @@ use super::{
 };
 use crate::{
     error::Error,
-    groups::common::{Draft, leaving_clients, members, roles},
+    groups::common::{Draft, DueLeaf, due_leaves, leaving_clients, members, roles},
     limits::GATEWAY_BEHIND_PAUSE,
-    model::{CallError, MemberId, Roster},
+    model::{CallError, MemberId, MemberKey, Roster},
     store::branch_entries::{self, KnownEntry},
     text,
 };
 
 /// The state in which a gateway that is behind takes this client's messages.
-#[derive(Debug, Clone, Copy)]
 pub(crate) struct Fallback {
     pub(crate) state: StateId,
     /// The gateway lacks earlier messages of this client in that state. Its readers would keep only a few of the skipped keys.
     pub(crate) skips_keys: bool,
+    /// The leaves of that state which anybody may remove, as the gateway says.
+    pub(crate) due: Vec<DueLeaf>,
 }
 
 /// The error for work that has to wait until the gateway has this client's state.
@@ -82,27 +83,43 @@ impl BranchWork<'_> {
     /// The commit that has to precede a message in the fallback state, if any.
     pub(crate) fn commit_before_message(
         &self,
-        Fallback { state, skips_keys }: Fallback,
+        Fallback { state, skips_keys, due }: Fallback,
         me: &ClientId,
     ) -> Result<Option<Draft>, Error> {
-        // Former states count as dead, and nothing is sent in them.
-        if !self.states.contains(&state) || self.is_dead(&state) {
+        // The gateway may not know yet that its branch has lost, but nothing is sent in a former state.
+        let fork = self.line(&state).find(|at| self.is_in_log(at));
+        let is_former =
+            self.is_dead(&state) && fork.is_none_or(|at| self.epoch_of(&at) < self.record.joined_epoch);
+        if !self.states.contains(&state) || is_former {
             return Err(gateway_is_behind(Obstacle::NoCommonState));
         }
         if !self.fork.owed.is_empty() {
             return Err(gateway_is_behind("a removal has to build on it"));
         }
-        let (known, me) = (self.knowledge(&state)?, me.as_bytes());
+        let (mut known, me) = (self.knowledge(&state)?, me.as_bytes());
         let has_list = !self.list_predecessors(&state)?.is_empty();
         self.look_at(&state, |mls| {
-            let surplus = known.surplus(&Roster::of(mls), me).map_err(gateway_is_behind)?;
-            if surplus.is_empty() && !skips_keys && !has_list && !mls.has_pending_proposals() {
+            let was_removed = due_leaves(mls, due.iter().filter(|leaf| leaf.was_removed));
+            let (mut due, mut tree) = (due_leaves(mls, &due), Roster::of(mls));
+            due.remove(&mls.own_leaf_index());
+            for (_, leaf) in mls.treesync().full_leaves().filter(|(index, _)| due.contains(index)) {
+                tree.0.remove(&MemberKey::of(leaf));
+                known.members.0.remove(&MemberKey::of(leaf));
+            }
+            let surplus = known.surplus(&tree, me).map_err(gateway_is_behind)?;
+            if surplus.is_empty()
+                && due.is_empty()
+                && !skips_keys
+                && !has_list
+                && !mls.has_pending_proposals()
+            {
                 return Ok(None);
             }
             let removed: BTreeSet<_> = surplus.into_iter().map(|leaf| leaf.member).collect();
             let leaves = members(mls).into_iter().filter(|(_, id)| removed.contains(id));
-            let repeated = leaves.map(|(leaf, _)| leaf).collect();
-            let mut draft = Draft { repeated, skips_proposed_adds: true, ..Draft::of_proposals(true) };
+            let repeated =
+                leaves.map(|(leaf, _)| leaf).chain(due.intersection(&was_removed).copied()).collect();
+            let mut draft = Draft { due, repeated, skips_proposed_adds: true, ..Draft::of_proposals(true) };
             draft.intent.remove = removed.iter().cloned().map(MemberId).collect();
             match (roles::check(mls, &self.record, &draft.intent, me), removed.first()) {
                 (Err(_), Some(first)) => Err(gateway_is_behind(format_args!(

@@ -14,6 +14,7 @@ use group_log::{
 
 use super::{
     backlog::LostCommit,
+    branch::advance_to_end,
     history::Recorded,
     predecessors::list_in,
     process::{Made, Taken},
@@ -54,6 +55,7 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
     let entry = &followed.entry;
     let at = work.verify(entry)?;
     work.start_roster()?;
+    let stood_in = work.fork.current();
     let recorded = Recorded { accepted_ms: followed.accepted_ms, ..Recorded::default() };
     match &entry.item {
         Item::Content(Content::Create(create)) => created(work, entry, &create.group_info)?,
@@ -85,6 +87,9 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
         Item::Mark(Mark::Stable { position }) => work.settle_up_to(*position)?,
     }
     work.record.advance(at);
+    if work.fork.current() != stood_in {
+        advance_to_end(work)?;
+    }
     Ok(())
 }
 
@@ -171,7 +176,9 @@ fn committed(
         work.note_departures(&gone, message, (at.epoch, work.look_at(&state, roles::of)?.as_ref()))?;
     }
     if let Some(author) = entry.author.as_ref().filter(|_| taken == Taken::Held) {
-        work.fold_won(entry.seq, state, (author, message), me)?;
+        work.keeping_names(entry.seq, message, |work| {
+            work.fold_won(entry.seq, state, (author, message), me)
+        })?;
     } else {
         work.take_handshake(&made.id);
     }
@@ -180,6 +187,14 @@ fn committed(
     match taken {
         // The branch that is winning has added this client again.
         Taken::Removed if work.fork.current().is_some_and(|current| work.descends(&current, &state)) => {}
+        Taken::Removed if work.awaits_return(message, me) => {
+            work.fork.note_out_of_log();
+            work.fork.owed.clear();
+            let from = work.fork.current();
+            work.stand(None)?;
+            work.record.status = Status::Waiting;
+            work.events.extend(from.map(|from| EventKind::WentBack { from, to: None }));
+        }
         Taken::Removed => {
             let left = work.record.leaving;
             let reason = if left { LeftReason::Left } else { LeftReason::Removed { by: author } };
@@ -283,7 +298,12 @@ fn said(
         index: None,
     };
     decide(work, &made, message, Verdict { seq: entry.seq, dead: false }, recorded, me)?;
-    work.fold_proposed(entry.seq, &id, me);
+    if matches!(content, Content::Proposal { .. }) {
+        work.keeping_names(entry.seq, message, |work| {
+            work.fold_proposed(entry.seq, &id, me);
+            Ok(())
+        })?;
+    }
     Ok(())
 }
 
@@ -308,6 +328,9 @@ fn decide(
     }
     if matches!(made.content, Content::Proposal { .. }) {
         work.note_backlog_of_proposal(made, message, verdict.seq)?;
+        if made.author == Some(me) && work.record.status == Status::Waiting {
+            work.conclude_leave();
+        }
     }
     conclude(work, made, recorded, processed, name, me)
 }
@@ -367,7 +390,13 @@ fn put_aside(
             }
             None => lost_without_body(work, id, verdict)?,
         }
-        work.fold_lost(entry.seq, (*id, body), author, me)?;
+        // A statement's signature does not cover the lists.
+        let verified = match body.map(|body| &body.content) {
+            Some(Content::Commit(commit)) if work.is_processed(id)? => &commit.message[..],
+            Some(Content::Proposal { message }) if work.is_processed(id)? => message,
+            _ => &[],
+        };
+        work.keeping_names(entry.seq, verified, |work| work.fold_lost(entry.seq, (*id, body), author, me))?;
         commits.extend(body.and_then(|body| LostCommit::of(work, *id, body)));
         if work.nodes.get(&id.as_state()).is_some_and(|node| node.is_own) {
             work.renew_keys();

@@ -187,6 +187,7 @@ impl BranchWork<'_> {
                 backlogs::note_admin(self.db, &self.group, number)?;
             }
             let is_void = refusal.is_some()
+                || recorded.author_device == AuthorDevice::Retired
                 || self.is_void(made, || Ok(messages::kind(self.db, &self.group, number)?))?;
             timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), is_void)?;
         }

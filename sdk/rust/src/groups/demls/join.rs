@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use group_log::{ClientId, Content, StateId, fork::BranchEntry};
+use group_log::{ClientId, Content, StateId, flags::Flags, fork::BranchEntry};
 use openmls::prelude::{KeyPackageBundle, LeafNodeParameters, Welcome};
 use openmls_rust_crypto::RustCrypto;
 use openmls_traits::{OpenMlsProvider as _, storage::StorageProvider as _};
@@ -24,7 +24,7 @@ use crate::{
         read_welcome,
     },
     store::{
-        BranchWelcome, GroupRecord, IDENTITY, Position, Resolution, Status,
+        BranchWelcome, GroupRecord, IDENTITY, Position, Removal, Resolution, Status,
         branch_entries::{self, KnownEntry},
         namespace,
     },
@@ -186,6 +186,20 @@ impl BranchWork<'_> {
         {
             self.fork.note_in_log();
         }
+    }
+
+    /// Whether the log's commit `message` only repeats a removal of this client by a branch that has added it again. The client then waits like
+    /// anybody who was added there, and keeps its states and its position, because the log may have only a part of that branch so far.
+    pub(super) fn awaits_return(&self, message: &[u8], me: &ClientId) -> bool {
+        let Some(added) = self.fork.welcome.map(|welcome| StateId(welcome.state)) else { return false };
+        let is_removed_again = |removal: &Removal| {
+            removal.member.0 == me.as_bytes() && self.descends(&StateId(removal.commit), &added)
+        };
+        let is_undecided = self.nodes.get(&added).is_some_and(|node| node.verdict.is_none());
+        Flags::of(message).has(Flags::REPEATS_REMOVALS)
+            && !(self.record.has_new_leaf || self.record.leaving)
+            && !self.fork.removals.iter().any(is_removed_again)
+            && (is_undecided || self.decided_roster().is_some_and(|log| log.awaits(me)))
     }
 
     /// Whether `state` lies on a branch beyond a commit that has removed this client.

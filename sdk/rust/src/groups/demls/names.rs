@@ -2,7 +2,7 @@
 
 use group_log::{
     ClientId,
-    merge::{Act, AuthorDevice, Person},
+    merge::{Act, AuthorDevice, Person, Replica},
     roles::Roles,
 };
 
@@ -13,9 +13,14 @@ use crate::{
         name::{Judgement, may_name},
         roles,
     },
-    model::{Place, Roster, SharedName},
-    store::Notice,
+    model::{Place, Roster, SharedName, backlog::Backlogs},
+    store::{Notice, backlogs},
 };
+
+fn permits_name(roster: &Replica, sender: &[u8]) -> bool {
+    ClientId::new(sender.to_vec()).is_ok_and(|client| roster.includes(&client))
+        && may_name(roster.roster().roles(), sender)
+}
 
 impl BranchWork<'_> {
     /// Reads another member's name. `roles` are those of the state that it was given in.
@@ -44,23 +49,36 @@ impl BranchWork<'_> {
 
     /// Whether the roster lets a client name the group, although the head may not be repaired yet.
     fn awaits_right_to_name(&self, sender: &[u8]) -> Result<bool, Error> {
-        let Some((outlook, client)) = self.outlook()?.zip(ClientId::new(sender.to_vec()).ok()) else {
-            return Ok(false);
-        };
-        let is_in = outlook.awaits(&client)
-            || outlook.tree().device_of(&client).is_some_and(|of| !outlook.excludes(of));
-        Ok(is_in && may_name(outlook.roster().roles(), sender))
+        Ok(self.outlook()?.is_some_and(|outlook| permits_name(&outlook, sender)))
     }
 
-    /// Whether a name counts behind the removal of its sender: the removal has [listed](super::backlog) it, or the device has only signed out.
-    fn outlasts_departure(&self, made: &Made<'_>, recorded: Recorded, sender: &[u8]) -> Result<bool, Error> {
+    /// Folds the handshake `message` at entry `seq`. If that takes the permission to rename from a device, the names that it
+    /// [lists](super::backlog) for that device still count: its author had read them.
+    pub(super) fn keeping_names(
+        &mut self,
+        seq: u64,
+        message: &[u8],
+        fold: impl FnOnce(&mut Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let is_permitted =
+            |work: &Self, sender: &[u8]| work.decided_roster().is_some_and(|log| permits_name(log, sender));
+        let lists = Backlogs::of(message);
+        let permitted: Vec<_> = lists.iter().filter(|(sender, _)| is_permitted(self, sender)).collect();
+        fold(self)?;
+        for (_, ids) in permitted.into_iter().filter(|(sender, _)| !is_permitted(self, sender)) {
+            backlogs::add_names(self.db, &self.group, seq, ids)?;
+        }
+        Ok(())
+    }
+
+    /// Whether a name counts although its sender has lost the permission: that change has listed it, or the device has only signed out.
+    fn outlasts_permission(&self, made: &Made<'_>, recorded: Recorded, sender: &[u8]) -> Result<bool, Error> {
         let Some(log) = self.decided_roster().filter(|_| !self.is_banned(sender)) else { return Ok(false) };
-        let is_permitted = may_name(log.roster().roles(), sender);
         let has_signed_out = recorded.author_device == AuthorDevice::RetiredAfterwards
             && Person::named(sender)
                 .is_some_and(|person| log.has_left(&person) || log.holds(&Act::Invite(person)));
-        Ok((has_signed_out && is_permitted)
-            || self.listed(made)?.is_some_and(|was_admin| was_admin || is_permitted))
+        Ok((has_signed_out && may_name(log.roster().roles(), sender))
+            || backlogs::has_name(self.db, &self.group, &made.id)?)
     }
 
     /// The log has recorded an entry that may hold a provisional name. `before` was shown until the log's entry was read.
@@ -79,12 +97,12 @@ impl BranchWork<'_> {
                 let roles = self.look_at(&head, roles::of)?;
                 let has_newcomer = |readers: Roster| members.since(&readers).next().is_some();
                 Judgement {
-                    holds: (members.ids().contains(sender)
-                        && may_name(roles.as_ref(), sender)
-                        && !self.is_banned(sender))
-                        || self.awaits_right_to_name(sender)?
-                        || (!members.ids().contains(sender)
-                            && self.outlasts_departure(made, recorded, sender)?),
+                    holds: recorded.author_device != AuthorDevice::Retired
+                        && ((members.ids().contains(sender)
+                            && may_name(roles.as_ref(), sender)
+                            && !self.is_banned(sender))
+                            || self.awaits_right_to_name(sender)?
+                            || self.outlasts_permission(made, recorded, sender)?),
                     is_missed: recorded.is_late || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
                     may_retell: may_name(roles.as_ref(), me.as_bytes()),
                 }

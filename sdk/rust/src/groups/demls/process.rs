@@ -13,7 +13,6 @@ use crate::{
     event::EventKind,
     groups::common::{changes::check_sender, identity::client_id_of, keeps_a_leaf, leaving_clients, roles},
     intents::{Action, Cause, Departed},
-    limits::MAX_BRANCH_ADDITIONS,
     model::{MemberKey, Place, Roster},
     store::{Addition, branch_entries::KnownEntry},
 };
@@ -208,17 +207,14 @@ impl BranchWork<'_> {
         next: &MlsGroup,
     ) {
         let people: BTreeSet<_> = before.keys().map(|key| person_of(&key.member)).collect();
-        for invitee in Roster::of(next).since(before).filter(|key| key.member != by.member) {
-            let is_new_device = people.contains(person_of(&invitee.member));
-            self.fork.additions.push(Addition {
-                commit: state.0,
-                by: by.clone(),
-                invitee: invitee.clone(),
-                is_new_device,
-            });
-        }
-        let excess = self.fork.additions.len().saturating_sub(MAX_BRANCH_ADDITIONS);
-        self.fork.additions.drain(..excess);
+        let after = Roster::of(next);
+        let added = after.since(before).filter(|key| key.member != by.member);
+        self.fork.note_additions(added.map(|invitee| Addition {
+            commit: state.0,
+            by: by.clone(),
+            invitee: invitee.clone(),
+            is_new_device: people.contains(person_of(&invitee.member)),
+        }));
     }
 
     /// A commit leads from `before` to `next`, on whichever branch: cancels the stored invitations that would undo its removals, unless it

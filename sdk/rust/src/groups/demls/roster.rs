@@ -39,7 +39,9 @@ impl BranchWork<'_> {
         self.merged.as_mut()
     }
 
+    /// Later decisions have still seen the undecided restrictions.
     pub(super) fn forget_roster(&mut self) {
+        self.fork.note_seen(self.seen_restrictions());
         self.has_roster_changed |= self.merged.take().is_some();
     }
 
@@ -279,6 +281,7 @@ impl BranchWork<'_> {
         };
         self.note_invited_twice(&handshake, me);
         self.fold((seq, self.anchor(&handshake.parent).max(anchor)), &handshake, Outcome::Lost(author), me);
+        body.into_iter().for_each(|body| self.keep_added_keys(id, body));
         Ok(())
     }
 

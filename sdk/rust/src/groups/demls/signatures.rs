@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use group_log::{
-    ClientId, Content,
+    ClientId, Content, EntryId,
     fork::BranchEntry,
     group_info,
     merge::{Device, SignedStatement, Statement},
@@ -20,8 +20,9 @@ use openmls_traits::{crypto::OpenMlsCrypto, types::SignatureScheme};
 use super::work::BranchWork;
 use crate::{
     error::Error,
-    groups::common::{identity::client_id_of, seats, work::mls_group_id},
-    store::changes,
+    groups::common::{device_of, identity::client_id_of, seats, work::mls_group_id},
+    model::MemberKey,
+    store::{Addition, changes},
 };
 
 fn group_info_of(entry: &BranchEntry) -> Option<VerifiableGroupInfo> {
@@ -55,15 +56,41 @@ impl BranchWork<'_> {
         let former = self.record.former_members.iter().filter(|of| of.key.member == author.as_bytes());
         keys.extend(former.map(|of| of.key.signature_key.clone()));
         let device = |key: &[u8]| Device::with_key(author.clone(), key);
-        if let Some(log) = self.decided_roster().filter(|log| log.awaits(author))
-            && let Some(group_info) = group_info_of(entry)
-        {
+        if let Some(log) = self.decided_roster().filter(|log| log.awaits(author)) {
+            let group_info = group_info_of(entry);
+            let added =
+                self.fork.additions.iter().map(|of| (&of.invitee.member[..], &of.invitee.signature_key[..]));
             let is_awaited = |(client, key): &(&[u8], &[u8])| {
                 *client == author.as_bytes() && log.awaited().contains(&device(key))
             };
-            keys.extend(leaves(&group_info).find(is_awaited).map(|(_, key)| key.to_vec()));
+            keys.extend(
+                group_info.iter().flat_map(leaves).chain(added).find(is_awaited).map(|(_, key)| key.to_vec()),
+            );
         }
         Ok(keys.iter().find(|key| has_signed(key, scheme)).map(|key| device(key)))
+    }
+
+    /// Keeps the keys of the awaited devices that a lost commit has added. A proposal to leave has no GroupInfo with its signer's key.
+    pub(super) fn keep_added_keys(&mut self, id: EntryId, entry: &BranchEntry) {
+        let (Content::Commit(commit), Some(log)) = (&entry.content, self.decided_roster()) else { return };
+        let is_unread = !commit.recipients.is_empty() && !self.states.contains(&entry.parent);
+        let Some(group_info) = is_unread.then(|| group_info_of(entry)).flatten() else { return };
+        let recipients: BTreeSet<_> = commit.recipients.iter().map(|to| to.client_id.as_bytes()).collect();
+        let is_added = |(client, key): &(&[u8], &[u8])| {
+            recipients.contains(client)
+                && device_of(client, key).is_some_and(|of| log.awaited().contains(&of))
+        };
+        let key_of =
+            |(client, key): (&[u8], &[u8])| MemberKey { member: client.into(), signature_key: key.into() };
+        let added: Vec<_> = leaves(&group_info).filter(is_added).map(key_of).collect();
+        // Without its key, the committer entitles nobody to read.
+        let by = key_of((entry.author.as_bytes(), &[]));
+        self.fork.note_additions(added.into_iter().map(|invitee| Addition {
+            commit: id.0,
+            by: by.clone(),
+            invitee,
+            is_new_device: false,
+        }));
     }
 
     /// The statement of the handshake `message`, with its signer.

@@ -109,6 +109,12 @@ impl BranchWork<'_> {
         self.notices.extend(withdrawn.into_iter().map(|member| Notice::InvitationWithdrawn { member }));
     }
 
+    /// The log has this client's proposal to leave, and no leaf to remove. A Welcome that follows is a new invitation.
+    pub(super) fn conclude_leave(&mut self) {
+        let leave = self.intents.keys(|row| row.action == Action::Leave);
+        self.intents.complete(&leave, &Committed::NothingToDo, None);
+    }
+
     /// Ends the changes whose commits a `Stable` mark has made this client forget, without a verdict of its roster.
     pub(super) fn conclude_forgotten_changes(&mut self) {
         let states = self.intents.rows().iter().filter_map(StoredIntent::provisional_in);

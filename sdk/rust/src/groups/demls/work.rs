@@ -87,6 +87,7 @@ pub(crate) fn begin<'a>(
     if let Some(old) = old.as_ref().filter(|old| new_leaf_seq.is_some() && !old.record.has_ended()) {
         (fork.removals, fork.inherited_removals) = (old.fork.removals.clone(), old.unrepaired_removals()?);
     }
+    fork.note_seen(old.iter().flat_map(BranchWork::seen_restrictions));
     let mut base = Base::begin(group, record, old.as_deref());
     // After a Welcome from a branch the log is read from its beginning, so nothing is skipped.
     if let Some(old) =
@@ -293,6 +294,10 @@ impl<'a> BranchWork<'a> {
         }
     }
 
+    pub(super) fn is_processed(&self, id: &EntryId) -> Result<bool, Error> {
+        Ok(self.node(id)?.is_some_and(|node| node.processed))
+    }
+
     /// Whether `ancestor` is `state` or comes before it, as far as commits are known.
     pub(super) fn descends(&self, state: &StateId, ancestor: &StateId) -> bool {
         self.line(state).any(|at| at == *ancestor)
@@ -384,7 +389,7 @@ impl<'a> BranchWork<'a> {
     pub(crate) fn not_taken_in(&self, ids: &[EntryId]) -> Result<Vec<EntryId>, Error> {
         let mut missing = Vec::new();
         for id in ids {
-            if self.node(id)?.is_none_or(|node| !node.processed) {
+            if !self.is_processed(id)? {
                 missing.push(*id);
             }
         }
