@@ -189,7 +189,9 @@ impl Subscription {
                     return Ok(true);
                 }
                 group.require_reader(delivery, client, head.seq, freshness).await?;
-                group.has_member(delivery, client, freshness).await
+                // Somebody who was removed only on a branch is still a member at that end.
+                Ok(matches!(group, Group::Forkable(_))
+                    || group.has_member(delivery, client, freshness).await?)
             }
             // It has the newest GroupInfo.
             (Event::Pruned(pruned), group) => {

@@ -87,6 +87,11 @@ impl Value {
         self.writes.iter().map(|write| write.seq).fold(self.decided, u64::max)
     }
 
+    /// Returns the entries that a decision may have overridden, which was too old to be judged.
+    pub(super) fn doubtful_writes(&self) -> impl Iterator<Item = EntryId> {
+        self.writes.iter().filter_map(|write| write.entry).filter(|_| self.decided == 0)
+    }
+
     /// Applies a write, and returns the entries whose permissive writes are overridden. That may be the new one.
     pub(super) fn write(&mut self, new: Write, allows: bool, seen: &Seen) -> Vec<Option<EntryId>> {
         // This holds even if the new write is overridden. Otherwise two sites that have each removed and

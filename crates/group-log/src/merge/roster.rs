@@ -164,15 +164,13 @@ impl Roster {
                 continue;
             }
             for register in act.registers() {
-                let Value { allows, writes, decided } = self.value(&register);
-                if allows == act.allows() {
+                let value = self.value(&register);
+                if value.allows == act.allows() {
                     continue;
                 }
-                let disputed = writes.iter().filter_map(|write| write.entry).filter(|_| decided == 0);
-                notices.extend(
-                    disputed
-                        .map(|entry| Notice::Overridden { entry: Some(entry), act: register.allowing_act() }),
-                );
+                let overridden =
+                    |entry| Notice::Overridden { entry: Some(entry), act: register.allowing_act() };
+                notices.extend(value.doubtful_writes().map(overridden));
                 self.replace(register, position, act.allows());
             }
         }
@@ -197,7 +195,10 @@ impl Roster {
         let may_name_heir = stale.iter().any(|act| matches!(act, Act::Demote(_) | Act::Remove(_)));
         acts.retain(|act| match act {
             // A member whose leaves go only because their devices are excluded is missing from then on, not removed.
-            Act::Remove(person) => undisputed.contains(person),
+            Act::Remove(person) => {
+                undisputed.contains(person)
+                    || self.value(&Register::Member(person.clone())).doubtful_writes().next().is_some()
+            }
             Act::Promote(_) => !may_name_heir,
             _ => true,
         });

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::Forkable;
 use crate::{
-    access::{Access, Standing, Tenure, authorize_policy},
+    access::{Access, Standing, Tenure, authorize_policy, has_person},
     delivery::{Delivery, Group, due::Position},
     demls::{Looked, check_reportable},
     directory::Reach,
@@ -34,6 +34,14 @@ pub(super) struct Authorized {
     pub change: Change,
     /// The directory was not reached, and has a say in it: these are the doors to judge it with again.
     pub unchecked: Option<Doors>,
+}
+
+fn left_behind() -> GatewayError {
+    GatewayError::Refused(refused(
+        Reason::WrongState,
+        "the log has advanced past this state: catch up with it",
+        [],
+    ))
 }
 
 impl Forkable {
@@ -257,6 +265,12 @@ impl Forkable {
         entry: &BranchEntry,
         looked: &Looked,
     ) -> Result<Doors, GatewayError> {
+        // A member's new device has only lost a race.
+        let is_of_member = has_person(&self.copy.everybody().await?, &entry.author);
+        let too_late = || if is_of_member { left_behind() } else { Denial::Stranger.into() };
+        if looked.sender == Sender::NewMemberCommit && self.has_left_behind(entry)? {
+            return Err(too_late());
+        }
         let is_verified = matches!(looked.evidence, Some(Evidence::Verified(_)));
         if looked.sender != Sender::NewMemberCommit
             || !is_verified
@@ -267,8 +281,9 @@ impl Forkable {
         }
         let query = RosterQuery { client_id: entry.author.to_bytes(), ..RosterQuery::default() };
         let answer = delivery.cluster.reader.roster(&self.copy.id, query, true).await?;
-        let head =
-            answer.head.filter(|head| head.state_id == entry.parent.to_bytes()).ok_or(Denial::Stranger)?;
+        let Some(head) = answer.head.filter(|head| head.state_id == entry.parent.to_bytes()) else {
+            return Err(too_late());
+        };
         let was_member =
             answer.standing.is_none_or(|standing| standing.has_joined || standing.person_has_joined);
         let commits = delivery.validator.last_commits(&self.copy.id, head.seq, true).await?;
@@ -289,8 +304,7 @@ impl Forkable {
             match self.copy.judge((&delivery.directory, reach), (entry, looked), route, doors).await? {
                 // All members race for the removal of a due leaf, which is no longer known as due when one has won.
                 Err(Denial::Roles(Denied::Lacks(_))) if self.has_left_behind(entry)? => {
-                    let message = "the log has advanced past this state: catch up with it";
-                    return Err(GatewayError::Refused(refused(Reason::WrongState, message, [])));
+                    return Err(left_behind());
                 }
                 judged => judged?,
             };

@@ -284,7 +284,7 @@ impl<'h> Crew<'h> {
         let is_in = self.ledger.at(place).is(Register::Presence(self.cast.owner(author)), Value::In);
         // A post keeps its place behind its author's invitations and removals.
         let may_wait = self.ledger.has_unanswered(author)
-            || (self.devices[author.0].has_moved && self.ledger.may_lack_removal(place))
+            || (self.devices[author.0].has_moved && self.ledger.may_be_unable_to_remove(author, place))
             || (self.ledger.is_cut_off(place) && !self.served.contains(&place));
         if !is_accepted && is_in == Some(true) && !may_wait {
             let author = self.cast.name(author);

@@ -306,11 +306,22 @@ impl Ledger {
         self.among(self.unanswered).any(|(_, of)| of.author == device && of.change != Change::SignIn)
     }
 
-    /// Whether somebody may have brought a removal from another place that was cut off, and this place may be unable to verify it.
-    pub(super) fn may_lack_removal(&self, place: Place) -> bool {
-        let Knowledge { sure, maybe } = self.knowledge(place);
-        let removes = |decision: &Decision| decision.writes.iter().any(|(_, value)| *value == Value::Out);
-        self.is_cut_off(place) && self.among(maybe & !sure).any(|(_, of)| !of.is_final && removes(of))
+    /// Whether a device may know of a removal that it cannot repeat at a place that is cut off: the log has not decided it, or the gateway
+    /// would demand a permission.
+    pub(super) fn may_be_unable_to_remove(&self, device: DeviceId, place: Place) -> bool {
+        let (Knowledge { sure, maybe }, view) = (self.knowledge(place), self.at(place));
+        let removed = |write: &(Register, Value)| match *write {
+            (Register::Presence(person), Value::Out) => Some(person),
+            (Register::Device(gone), Value::Revoked | Value::SignedOut) => Some(self.owners[gone.0]),
+            _ => None,
+        };
+        let here = View { knows: Knowledge { sure, maybe: sure }, ..view };
+        self.is_cut_off(place)
+            && self.among(maybe & !sure).any(|(_, of)| {
+                let is_blocked =
+                    |person| !of.is_final || here.permits(device, Change::Remove(person)) != Some(true);
+                of.writes.iter().filter_map(removed).any(is_blocked)
+            })
     }
 
     /// Whether a device's person was invited by somebody who may not have known of that device. It then has to join by itself.

@@ -6,8 +6,8 @@ use group_log::{
     ClientId, EntryId, GroupId, StateId,
     flags::Flags,
     merge::{
-        Act, AuthorDevice, Device, Handshake, Outcome, Person, Purpose, Replica, Seen, SignedStatement,
-        Statement, Tree, split_authenticated_data,
+        Act, AuthorDevice, Device, Handshake, Notice, Outcome, Person, Purpose, Replica, Seen,
+        SignedStatement, Statement, Tree, split_authenticated_data,
     },
 };
 
@@ -266,4 +266,39 @@ fn a_lost_decision_of_a_revoked_device_counts_only_if_its_own_site_retired_it_af
         [Unknown, RetiredAfterwards, Retired].map(|state| counts("bob/2", state)),
         [false, true, false]
     );
+}
+
+#[test]
+fn a_replica_that_started_later_reports_an_override_when_its_repair_arrives() {
+    let tree =
+        |names: &[&str]| Tree { devices: names.iter().map(|name| device(name)).collect(), roles: None };
+    let (without, with) = (tree(&["ann", "dee"]), tree(&["ann", "dee", "eve"]));
+    let eve = device("eve").person().clone();
+    let stated = |id, author, acts, position| {
+        let statement = Statement { acts, seen: Seen { position, queued: BTreeSet::new() } };
+        Handshake::stated(EntryId([id; 32]), StateId([0; 32]), device(author), statement)
+    };
+    let invitation =
+        |position| stated(1, "ann", [Act::Invite(eve.clone()), Act::Admit(device("eve"))].into(), position);
+    let overridden = Notice::Overridden { entry: Some(EntryId([1; 32])), act: Act::Invite(eve.clone()) };
+    let lost = Outcome::Lost(AuthorDevice::Unknown);
+    for (is_too_old, has_removal, position) in [false, true]
+        .into_iter()
+        .flat_map(|is_too_old| [(is_too_old, true, 0), (is_too_old, true, 12), (is_too_old, false, 12)])
+    {
+        let mut log = Replica::new(10, if is_too_old { with.clone() } else { without.clone() });
+        match is_too_old {
+            true => log.record(11, 2, &invitation(2), lost),
+            false => log.record(11, 10, &invitation(10), Outcome::Won(&with)),
+        };
+        if has_removal {
+            log.record(12, 2, &stated(2, "dee", [Act::Remove(eve.clone())].into(), 2), lost);
+            assert!(log.holds(&Act::Invite(eve.clone())));
+        }
+        let repair = Handshake {
+            purpose: Purpose::Repair { position },
+            ..Handshake::link(EntryId([3; 32]), StateId([1; 32]))
+        };
+        assert_eq!(log.record(13, 11, &repair, Outcome::Won(&without)).contains(&overridden), has_removal);
+    }
 }

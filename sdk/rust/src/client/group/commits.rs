@@ -206,7 +206,13 @@ impl GroupDriver<'_> {
             });
         }
         if is_state_mismatch(&error) {
-            self.refresh().await?;
+            match self.refresh().await {
+                // A device without a leaf may not read the log.
+                Err(Error::Call(denial))
+                    if denial.reason == Some(Reason::PermissionDenied)
+                        && pending.kind == PendingKind::ExternalCommit => {}
+                refreshed => refreshed?,
+            }
             let record = self.record()?;
             if record.resolution_of(state).is_some() {
                 return Ok(false);

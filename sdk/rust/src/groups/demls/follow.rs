@@ -430,9 +430,14 @@ fn lost(
                 true => Taken::NotEntitled,
                 false => work.take_commit(&made, &commit.message)?,
             };
-            let is_added =
-                matches!(taken, Taken::NotEntitled | Taken::Removed) && work.open_lost_welcome(body, me)?;
-            let known = work.node(&id)?.unwrap_or_else(|| made.node(me));
+            // The authors of late messages send them again.
+            let is_added = matches!(taken, Taken::NotEntitled | Taken::Removed)
+                && !recorded.is_late
+                && work.open_lost_welcome(body, me)?;
+            let mut known = work.node(&id)?.unwrap_or_else(|| made.node(me));
+            if is_added {
+                known.epoch = work.look_at(&id.as_state(), |mls| mls.epoch().as_u64())?;
+            }
             let processed = known.processed || is_added || matches!(taken, Taken::Held | Taken::Removed);
             work.put_node(KnownEntry { processed, verdict: Some(verdict), ..known })?;
             Ok(branch_entries::forget_body(work.db, &work.group, &id)?)

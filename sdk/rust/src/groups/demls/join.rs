@@ -129,26 +129,27 @@ impl BranchWork<'_> {
         Ok(self)
     }
 
-    /// Keeps the state in which a lost commit has added this member again, to read the messages that follow. Returns whether it is held now.
+    /// Keeps the state in which a lost commit has added this client, to read the messages that follow. Returns whether it is held now.
     pub(super) fn open_lost_welcome(&mut self, entry: &BranchEntry, me: &ClientId) -> Result<bool, Error> {
         let Content::Commit(commit) = &entry.content else { return Ok(false) };
-        // A branch that departs from no held state is late, and its authors send their messages again.
-        if self.record.status != Status::Active
-            || commit.recipients.iter().all(|to| to.client_id != *me)
-            || !self.line(&entry.parent).any(|at| self.states.contains(&at))
-        {
+        if commit.recipients.iter().all(|to| to.client_id != *me) {
             return Ok(false);
         }
-        let (state, epoch) = (entry.id().as_state(), self.epoch_of(&entry.parent) + 1);
-        let is_signed = self.verify_group_info(entry)?.is_some_and(|of| of.epoch().as_u64() == epoch);
-        let accepted = AcceptedEntry::new(&entry.author, entry.content.clone()).filter(|_| is_signed);
-        let Some(accepted) = accepted else { return Ok(false) };
+        // A client that holds no state of the log goes by the branch that has added it.
+        let (head, added_in) =
+            (self.record.state_id(), self.fork.welcome.map(|welcome| StateId(welcome.state)));
+        let known = added_in.filter(|_| !self.states.contains(&head)).unwrap_or(head);
+        let Some(group_info) = self.verify_group_info(entry, &known)? else { return Ok(false) };
+        let Some(accepted) = AcceptedEntry::new(&entry.author, entry.content.clone()) else {
+            return Ok(false);
+        };
+        let tree = group_info.extensions().ratchet_tree().map(|of| of.ratchet_tree().clone());
         // The KeyPackage stays, because the Welcome may still be needed to join.
         let provider = Provider::new(Arc::default(), namespace::values(self.db, IDENTITY)?);
         let joined = read_welcome(&commit.welcome).and_then(|welcome| {
             let key_package = take_key_package(&provider, &welcome)?;
             let config = join_config(self.record.policy(), false);
-            let joined = DemlsGroup::join(self.crypto, &config, welcome, &key_package, None)?;
+            let joined = DemlsGroup::join(self.crypto, &config, welcome, &key_package, tree)?;
             accepted.check(joined.mls()).map(|()| joined)
         });
         let Ok(mut joined) =
@@ -156,6 +157,7 @@ impl BranchWork<'_> {
         else {
             return Ok(false);
         };
+        let state = entry.id().as_state();
         self.make_room(&state)?;
         self.store(StateChange::new().put(state, None, joined.state()?))?;
         Ok(true)

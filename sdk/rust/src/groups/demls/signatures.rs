@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use group_log::{
-    ClientId, Content, EntryId,
+    ClientId, Content, EntryId, StateId,
     fork::BranchEntry,
     group_info,
     merge::{Device, SignedStatement, Statement},
@@ -40,14 +40,14 @@ fn leaves(group_info: &VerifiableGroupInfo) -> impl Iterator<Item = (&[u8], &[u8
 }
 
 impl BranchWork<'_> {
-    /// The trusted key of an entry's author for which `has_signed` holds.
+    /// The trusted key of an entry's author for which `has_signed` holds. The leaves of the state `known` are trusted.
     fn find_signer(
         &self,
-        entry: &BranchEntry,
+        (entry, known): (&BranchEntry, &StateId),
         has_signed: impl Fn(&[u8], SignatureScheme) -> bool,
     ) -> Result<Option<Device>, Error> {
         let author = &entry.author;
-        let head = self.look_if_held(&self.record.state_id(), |head| {
+        let head = self.look_if_held(known, |head| {
             let keys = seats(head, author.as_bytes()).into_iter().map(|seat| seat.signature_key);
             (Vec::from_iter(keys), head.ciphersuite().signature_algorithm())
         })?;
@@ -105,13 +105,14 @@ impl BranchWork<'_> {
         let content = statement.to_be_signed(&self.group, &entry.parent, &entry.author);
         let has_signed =
             |key: &[u8], scheme| self.crypto.verify_signature(scheme, &content, key, &signature).is_ok();
-        Ok(self.find_signer(entry, has_signed)?.map(|signer| (signer, statement)))
+        Ok(self.find_signer((entry, &self.record.state_id()), has_signed)?.map(|signer| (signer, statement)))
     }
 
     /// A commit's GroupInfo, if its author has signed it for this group.
     pub(super) fn verify_group_info(
         &self,
         entry: &BranchEntry,
+        known: &StateId,
     ) -> Result<Option<VerifiableGroupInfo>, Error> {
         let group_info = group_info_of(entry).filter(|of| *of.group_id() == mls_group_id(&self.group));
         let Some(group_info) = group_info else { return Ok(None) };
@@ -119,7 +120,7 @@ impl BranchWork<'_> {
             OpenMlsSignaturePublicKey::new(key.into(), scheme)
                 .is_ok_and(|key| group_info.verify_no_out(self.crypto, &key).is_ok())
         };
-        Ok(self.find_signer(entry, has_signed)?.map(|_| group_info))
+        Ok(self.find_signer((entry, known), has_signed)?.map(|_| group_info))
     }
 
     /// The recipients of a commit's Welcome that its author has signed for.
@@ -135,7 +136,9 @@ impl BranchWork<'_> {
         }
         // Nothing ties the GroupInfo to the commit, so a gateway could attach an old one that has a device which was revoked since.
         changes::departed(self.db, &self.group)?.iter().for_each(|gone| _ = recipients.remove(&gone[..]));
-        let Some(group_info) = self.verify_group_info(entry)? else { return Ok(BTreeSet::new()) };
+        let Some(group_info) = self.verify_group_info(entry, &self.record.state_id())? else {
+            return Ok(BTreeSet::new());
+        };
         let added = leaves(&group_info).filter(|(client, _)| recipients.contains(client));
         Ok(added
             .filter_map(|(client, key)| Some(Device::with_key(ClientId::new(client.to_vec()).ok()?, key)))
