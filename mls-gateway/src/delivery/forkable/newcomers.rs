@@ -269,6 +269,11 @@ impl Forkable {
         };
         // The invitee may have been revoked meanwhile, or have blocked its inviter.
         let visible = delivery.directory.accounts(&reader, &[client.person()]).await?.devices;
-        Ok(visible.into_iter().map(|device| device.client_id).collect())
+        // A site's copy of an account can be behind the revocations, which make a leaf due at once.
+        let is_current = |id: &Bytes| {
+            ClientId::new(id.clone())
+                .is_ok_and(|id| delivery.directory.locally(|of| of.generation(&id)).is_some())
+        };
+        Ok(visible.into_iter().map(|device| device.client_id).filter(is_current).collect())
     }
 }

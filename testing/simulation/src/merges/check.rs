@@ -58,7 +58,7 @@ impl Crew<'_> {
         self.check_reports(&shown, &mut faults);
         self.check_devices(&shown, &mut faults)?;
         let timelines = self.running().map(|device| (device, self.timeline(device))).collect();
-        self.posts.iter().for_each(|post| self.check_post(post, &timelines, &mut faults));
+        self.posts.iter().enumerate().for_each(|post| self.check_post(post, &timelines, &mut faults));
         Ok(faults)
     }
 
@@ -117,7 +117,7 @@ impl Crew<'_> {
 
     fn check_post(
         &self,
-        post: &Post,
+        (number, post): (usize, &Post),
         timelines: &BTreeMap<DeviceId, BTreeMap<String, TimelineItem>>,
         faults: &mut Vec<String>,
     ) {
@@ -133,8 +133,11 @@ impl Crew<'_> {
         for reader in self.cast.devices() {
             let name = self.cast.name(reader);
             let lacks_it = timelines.get(&reader).is_some_and(|timeline| !timeline.contains_key(text));
-            let has_yet_to_join = post.absent.contains(&reader) && self.ledger.was_invited_without(reader);
-            if must_arrive && has_stayed(reader) && lacks_it && !has_yet_to_join {
+            // An absent device may have no leaf yet, or read an earlier removal without the invitation that has followed it.
+            let may_lack_keys = post.absent.contains(&reader)
+                && (self.ledger.was_invited_without(reader)
+                    || number < self.devices[reader.0].out_after_posts);
+            if must_arrive && has_stayed(reader) && lacks_it && !may_lack_keys {
                 faults.push(format!("delivery: {name} does not show {text} of {author}"));
             }
             if since.is(presence(reader), Value::Out) == Some(true)

@@ -48,6 +48,8 @@ pub(super) struct Device {
     process: Option<(App, Events)>,
     is_retired: bool,
     has_moved: bool,
+    /// How many posts there were when it last was out, and so deleted its keys.
+    pub(super) out_after_posts: usize,
     /// The texts that it has decrypted, whether or not it shows them.
     pub(super) read: BTreeSet<String>,
     /// The subjects of the changes that it was told have failed.
@@ -61,7 +63,7 @@ pub(super) struct Post {
     place: Place,
     pub(super) knew: Knowledge,
     pub(super) is_accepted: bool,
-    /// The devices that did not show `member`, and were closed or at another place that was cut off.
+    /// The devices that were closed, or out of reach.
     pub(super) absent: Vec<DeviceId>,
     /// Its gateway was evicted before it had reported the post, so only its author can deliver it.
     pub(super) is_late: bool,
@@ -184,6 +186,13 @@ impl<'h> Crew<'h> {
                 tracing::info!(self.rotates, "{}: {:?}", self.cast.name(DeviceId(number)), event.kind);
             }
         }
+        for device in self.cast.devices() {
+            let state = self.devices[device.0].was_told_to_leave.then(|| self.group(device)?.state().ok());
+            if state.flatten().is_some_and(|of| matches!(of.status, GroupStatus::Left | GroupStatus::Removed))
+            {
+                self.devices[device.0].out_after_posts = self.posts.len();
+            }
+        }
         has_news
     }
 
@@ -284,7 +293,9 @@ impl<'h> Crew<'h> {
         let is_in = self.ledger.at(place).is(Register::Presence(self.cast.owner(author)), Value::In);
         // A post keeps its place behind its author's invitations and removals.
         let may_wait = self.ledger.has_unanswered(author)
-            || (self.devices[author.0].has_moved && self.ledger.may_be_unable_to_remove(author, place))
+            || (self.devices[author.0].has_moved
+                && (self.ledger.may_be_unable_to_remove(author, place)
+                    || self.ledger.may_be_unknown_at(author, place)))
             || (self.ledger.is_cut_off(place) && !self.served.contains(&place));
         if !is_accepted && is_in == Some(true) && !may_wait {
             let author = self.cast.name(author);
@@ -295,7 +306,7 @@ impl<'h> Crew<'h> {
         let is_absent = |device: &DeviceId| {
             let Device { place: at, process, .. } = &self.devices[device.0];
             let is_apart = at.is_none_or(|at| at != place && (self.ledger.is_cut_off(at) || !is_reported));
-            !self.shows_member(*device) && (process.is_none() || is_apart)
+            process.is_none() || is_apart
         };
         let absent = self.cast.devices().filter(is_absent).collect();
         self.posts.push(Post { text, author, place, knew, is_accepted, absent, is_late: false, is_reported });

@@ -73,8 +73,9 @@ impl GroupDriver<'_> {
     /// Reads the log to its end. Returns false if that is impossible from this client's position.
     pub(super) async fn reads_on(&self) -> Result<bool, Error> {
         let record = self.record()?;
-        // Without a state there is nothing to read with, and the external commit starts from the head.
-        if record.status == Status::Joining && record.pending.is_none() && record.inviter.is_some() {
+        // Without a leaf there is nothing to read with, and the external commit starts from the head.
+        let is_new = record.inviter.is_some() || record.join_reason == Some(ExternalJoinReason::OwnGroup);
+        if record.status == Status::Joining && record.pending.is_none() && is_new {
             return Ok(true);
         }
         match self.refresh().await {

@@ -96,14 +96,18 @@ impl BranchWork<'_> {
             Some(members) => {
                 let roles = self.look_at(&head, roles::of)?;
                 let has_newcomer = |readers: Roster| members.since(&readers).next().is_some();
+                let is_permitted = members.ids().contains(sender)
+                    && may_name(roles.as_ref(), sender)
+                    && !self.is_banned(sender);
                 Judgement {
                     holds: recorded.author_device != AuthorDevice::Retired
-                        && ((members.ids().contains(sender)
-                            && may_name(roles.as_ref(), sender)
-                            && !self.is_banned(sender))
+                        && (is_permitted
                             || self.awaits_right_to_name(sender)?
                             || self.outlasts_permission(made, recorded, sender)?),
-                    is_missed: recorded.is_late || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
+                    // A member who has joined since the name's branch began can go only by the head.
+                    is_missed: recorded.is_late
+                        || !is_permitted
+                        || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
                     may_retell: may_name(roles.as_ref(), me.as_bytes()),
                 }
             }
