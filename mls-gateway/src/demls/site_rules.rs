@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use group_log::{
-    Content, EntryId, StateId,
+    EntryId, StateId,
     fork::{BranchEntry, BranchRefusal, SiteRefusal, SiteRules},
     merge::Device,
 };
@@ -51,7 +51,7 @@ impl Group {
     }
 
     /// Whether the roster awaits each device that `removal` takes out and that the entry's state still has, because it was invited again or
-    /// the removal is refused. Messages of those devices do wait: the log would place them behind the owed removal, where they do not count.
+    /// the removal is refused.
     async fn may_pass(&self, core: &Core, removal: EntryId, entry: &BranchEntry) -> Result<bool, StoreError> {
         let state = entry.parent;
         let (Some(removal), Some(leaves), Some(roster)) =
@@ -62,9 +62,8 @@ impl Group {
         let Some(view) = self.with_states(move |states| states.view(&state, None)).await? else {
             return Ok(false);
         };
-        let writer = Some(&entry.author).filter(|_| matches!(entry.content, Content::Application { .. }));
         let is_awaited = |index| {
-            let leaf = view.leaves.get(index).filter(|leaf| leaf.client.as_ref() != writer);
+            let leaf = view.leaves.get(index);
             let device = leaf.and_then(|leaf| Some(Device::with_key(leaf.client.clone()?, &leaf.key)));
             device.is_some_and(|device| roster.awaited().contains(&device))
         };

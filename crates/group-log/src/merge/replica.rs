@@ -305,7 +305,8 @@ impl Replica {
             return None;
         }
         seen.queued.extend(self.ancestors(handshake, anchor));
-        if !handshake.is_commit && self.has_returned(author, &seen) {
+        if !handshake.is_commit && seen.position >= self.roster().horizon && self.has_returned(author, &seen)
+        {
             return None;
         }
         let is_retired = match outcome {

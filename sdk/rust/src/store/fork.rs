@@ -61,8 +61,8 @@ pub struct ForkRecord {
     /// Additions that were not repaired when this client was upgraded from a version without a roster.
     #[serde(default, rename = "lost_additions", skip_serializing_if = "Vec::is_empty")]
     pub(crate) inherited_additions: Vec<Addition>,
-    /// Undecided restrictions that this client's roster lacks, although its decisions have seen them: those of an evicted gateway, and
-    /// those that the member who added it on a branch had seen.
+    /// Undecided decisions that this client's roster lacks, although its own have seen them: those of an evicted gateway, and the
+    /// restrictions that the member who added it on a branch had seen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     seen: Vec<SeenDecision>,
 }

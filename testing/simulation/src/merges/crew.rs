@@ -48,6 +48,7 @@ pub(super) struct Device {
     process: Option<(App, Events)>,
     is_retired: bool,
     has_moved: bool,
+    has_left: bool,
     /// How many posts there were when it last was out, and so deleted its keys.
     pub(super) out_after_posts: usize,
     /// The texts that it has decrypted, whether or not it shows them.
@@ -179,6 +180,8 @@ impl<'h> Crew<'h> {
                     EventKind::Message { message, .. } => _ = device.read.insert(message.text.clone()),
                     EventKind::ChangeFailed { change, .. } => device.failures.push(change.subject.clone()),
                     EventKind::Conflict { member, .. } => device.failures.push(member.clone()),
+                    // Somebody who has left sees the new invitation.
+                    EventKind::Joined => device.was_told_to_leave |= device.has_left,
                     EventKind::Left { .. } => device.was_told_to_leave = true,
                     _ => {}
                 }
@@ -274,6 +277,7 @@ impl<'h> Crew<'h> {
             ));
         }
         self.ledger.record(author, place, change, answer.is_some());
+        self.devices[author.0].has_left |= change == Change::Leave;
         if let Register::Device(retired) = register {
             self.close(retired).await;
             self.devices[retired.0].is_retired = true;

@@ -241,8 +241,9 @@ impl GroupDriver<'_> {
             if may_change {
                 return Ok(false);
             }
+            // The commit stays pending, so the caller must not take this for its failure.
             if record.may_branch() {
-                return Err(error.into());
+                return Err(CallError { retry_after: Some(self.options().first_pause), ..error }.into());
             }
         }
         // A commit without a final response may have been accepted, so it stays pending.

@@ -79,13 +79,17 @@ struct Progress {
     /// It stays open after catching up.
     is_following: bool,
     /// The value of [`membership`] when the subscription began.
-    membership: Option<u64>,
+    membership: Option<Membership>,
 }
+
+/// The epoch in which this client has joined, and its last Welcome from a branch, because branches share epochs.
+type Membership = (u64, Option<[u8; 32]>);
 
 /// Changes whenever this client gets a state other than by following. Entries that a subscription has skipped
 /// may be readable then.
-fn membership(record: &GroupRecord) -> Option<u64> {
-    (record.status == Status::Active).then_some(record.joined_epoch)
+fn membership(record: &GroupRecord) -> Option<Membership> {
+    let welcome = record.fork.as_ref().and_then(|fork| fork.welcome).map(|welcome| welcome.state);
+    (record.status == Status::Active).then_some((record.joined_epoch, welcome))
 }
 
 impl Progress {
@@ -363,7 +367,7 @@ impl GroupDriver<'_> {
     }
 
     /// Waits until a client that was added on a branch has a new leaf. It can then read entries that its subscription has passed.
-    async fn until_added_again(&self, before: Option<u64>) {
+    async fn until_added_again(&self, before: Option<Membership>) {
         let state = self.state();
         loop {
             let changed = state.changed.notified();

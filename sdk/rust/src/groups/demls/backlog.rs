@@ -98,6 +98,12 @@ impl BranchWork<'_> {
         Ok(lost.is_some_and(|lost| self.descends(&made.parent, &lost)))
     }
 
+    /// Whether a lost branch has removed a device that the roster has nevertheless. Its gateway lets it write on a later branch.
+    pub(super) fn has_outlasted_lost_removal(&self, device: &ClientId) -> Result<bool, Error> {
+        Ok(self.decided_roster().is_some_and(|log| log.includes(device))
+            && backlogs::lost_commit(self.db, &self.group, device.as_bytes())?.is_some())
+    }
+
     /// The log's entry `seq` has recorded a proposal.
     pub(super) fn note_backlog_of_proposal(
         &self,

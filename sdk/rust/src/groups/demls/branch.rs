@@ -146,7 +146,7 @@ pub(super) fn advance(
         authenticator: authenticator(opened.mls()),
         by: by.to_vec(),
     });
-    work.propose_again();
+    work.repeat_leave()?;
     Ok(())
 }
 

@@ -263,7 +263,7 @@ fn stand_at_head(
     work.keep_owing(&opened, at.state);
     work.events.push(EventKind::EpochChanged { seq, epoch: at.epoch, state_id: at.state, authenticator, by });
     if !ahead {
-        work.propose_again();
+        work.repeat_leave()?;
     }
     Ok(())
 }
@@ -493,7 +493,7 @@ fn leave_branch(work: &mut BranchWork<'_>, current: StateId) -> Result<(), Error
         Some(_) => {
             work.fork.note_in_log();
             work.renew_keys();
-            work.propose_again();
+            work.repeat_leave()?;
         }
         None => work.record.status = Status::Waiting,
     }

@@ -301,7 +301,8 @@ impl BranchWork<'_> {
         {
             Arc::make_mut(log).forget(position);
             let lapsed = undecided.extract_if(.., |(handshake, _)| lapsed.contains(&handshake.entry));
-            let ids: Vec<_> = lapsed.filter_map(|(handshake, _)| restriction(&handshake)).collect();
+            let decisions = lapsed.filter(|(handshake, _)| handshake.acts().next().is_some());
+            let ids: Vec<_> = decisions.map(|(handshake, _)| handshake.entry).collect();
             self.fork.note_seen(ids);
         }
     }

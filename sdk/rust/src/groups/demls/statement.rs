@@ -76,8 +76,9 @@ impl BranchWork<'_> {
                 Act::Exclude(device) => in_force.tree().devices.contains(device),
                 act => !in_force.holds(act),
             };
-            // Another member's undecided act may yet be refused.
-            let is_needed = !outlook.holds(&act) || (outlook.is_undecided(&act) && !stated.contains(&act));
+            // Another member's undecided act may yet be refused, and one that the roster lacks may yet count.
+            let is_in_doubt = outlook.is_undecided(&act) || self.fork.seen().next().is_some();
+            let is_needed = !outlook.holds(&act) || (is_in_doubt && !stated.contains(&act));
             match outlook.roster().check_authority(&author, &act) {
                 Err(refusal) if !changes_tree && !outlook.holds(&act) => return Err(roles::refused(refusal)),
                 permitted if changes_tree || (is_needed && permitted.is_ok()) => _ = acts.insert(act),

@@ -14,7 +14,7 @@ use crate::{
     groups::common::roles,
     intents::{Action, StoredIntent, Target},
     model::{Committed, MemberId, RoleChange},
-    store::Notice,
+    store::{Notice, OutboxItem, timeline},
 };
 
 fn action_of(act: &Act, log: &Replica) -> Action {
@@ -107,6 +107,22 @@ impl BranchWork<'_> {
         self.intents.fail(&lost, overridden());
         self.intents.confirm_branch(state);
         self.notices.extend(withdrawn.into_iter().map(|member| Notice::InvitationWithdrawn { member }));
+    }
+
+    /// A proposal to leave expires with its state. It is not repeated while a gateway has it behind other decisions of this client, which
+    /// would be refused if the repetition reached the log first.
+    pub(super) fn repeat_leave(&mut self) -> Result<(), Error> {
+        let Some(current) = self.fork.current().filter(|_| self.record.leaving) else { return Ok(()) };
+        let me = timeline::own_id(self.db)?;
+        let is_own = |of: &&Handshake| matches!(&of.purpose, Purpose::Decision { author, .. } if author.client().as_bytes() == me);
+        let is_elsewhere = |of: &Handshake| {
+            of.is_commit && of.acts().next().is_some() && !self.descends(&current, &of.entry.as_state())
+        };
+        let is_stored = self.outbox.iter().all(OutboxItem::is_message);
+        if !(is_stored && self.undecided_handshakes().filter(is_own).any(is_elsewhere)) {
+            self.propose_again();
+        }
+        Ok(())
     }
 
     /// The log has this client's proposal to leave, and no leaf to remove. A Welcome that follows is a new invitation.
