@@ -166,7 +166,8 @@ impl Crew<'_> {
         if self.ledger != winning.ledger || !self.ledger.is_sequential() {
             return Ok(None);
         }
-        let (lost, won, mut faults) = (self.shown(ANN)?, winning.shown(ANN)?, Vec::new());
+        let (mut lost, won, mut faults) = (self.shown(ANN)?, winning.shown(ANN)?, Vec::new());
+        lost.registers.retain(|register, _| *register != Register::Name || !self.ledger.has_name_in_doubt());
         for (register, value) in
             lost.registers.iter().filter(|(register, value)| won.registers[register] != **value)
         {

@@ -204,6 +204,10 @@ impl Ledger {
         lost.into_iter().for_each(|index| self.decisions[index].is_made = false);
     }
 
+    pub(super) fn has_name_in_doubt(&self) -> bool {
+        self.decisions.iter().any(|of| matches!(of.change, Change::Rename(_)) && !of.is_made)
+    }
+
     /// Any part of what one place knows may have reached the other.
     pub(super) fn leak(&mut self, from: Place, to: Place) {
         let set = self.knowledge(from).maybe;

@@ -23,6 +23,7 @@ mod order;
 mod people;
 mod regions;
 mod reinvitations;
+mod returning_members;
 mod running;
 mod slow_commits;
 mod splits;

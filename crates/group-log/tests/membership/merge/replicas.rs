@@ -278,8 +278,7 @@ fn a_replica_that_started_later_reports_an_override_when_its_repair_arrives() {
         let statement = Statement { acts, seen: Seen { position, queued: BTreeSet::new() } };
         Handshake::stated(EntryId([id; 32]), StateId([0; 32]), device(author), statement)
     };
-    let invitation =
-        |position| stated(1, "ann", [Act::Invite(eve.clone()), Act::Admit(device("eve"))].into(), position);
+    let invitation = |position| stated(1, "ann", [Act::Invite(eve.clone())].into(), position);
     let overridden = Notice::Overridden { entry: Some(EntryId([1; 32])), act: Act::Invite(eve.clone()) };
     let lost = Outcome::Lost(AuthorDevice::Unknown);
     for (is_too_old, has_removal, position) in [false, true]
