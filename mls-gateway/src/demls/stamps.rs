@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use concordat_proto::{convert, log::v1 as pb};
+use futures::future::OptionFuture;
 use group_log::{
     ClientId, Content, EntryKind, StateId, View,
     fork::{BranchEntry, ForkView, LeafId, Recorded},
@@ -205,11 +206,20 @@ impl Group {
         }
         let due = directory.run(reach, |accounts| due_leaves(&state, accounts)).await?;
         let is_retired = due.values().any(|due| matches!(due, Due::Retired | Due::Erased));
-        Ok(match directory.copy().and_then(|site| site.retirement(&entry.author)) {
-            _ if !is_retired => AuthorDevice::Unknown,
-            Some(has_signed_out) if has_signed_out || entry.is_commit() => AuthorDevice::RetiredAfterwards,
-            _ => AuthorDevice::Retired,
-        })
+        if !is_retired {
+            return Ok(AuthorDevice::Unknown);
+        }
+        Ok(
+            match OptionFuture::from(directory.copy().map(|site| site.retirement(&entry.author)))
+                .await
+                .flatten()
+            {
+                Some(has_signed_out) if has_signed_out || entry.is_commit() => {
+                    AuthorDevice::RetiredAfterwards
+                }
+                _ => AuthorDevice::Retired,
+            },
+        )
     }
 
     /// Whether the log has removed the leaf that signed a proposal in one of the log's states. Any member can upload a copy of such a

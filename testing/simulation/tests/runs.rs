@@ -44,7 +44,15 @@ fn the_fixed_seeds_with_regions_keep_every_invariant() {
 
 #[test]
 fn the_fixed_histories_of_members_and_roles_keep_every_invariant() {
-    for seed in [1, 9, 11, 13, 15, 19, 41, 45, 99, 127, 129, 150, 215, 230, 246, 292, 323, 333] {
+    let early = [
+        1, 9, 11, 13, 15, 19, 41, 45, 99, 104, 127, 129, 150, 199, 206, 215, 226, 230, 246, 247, 292, 323,
+        333,
+    ];
+    let rare = [
+        1046, 1081, 2035, 2044, 2091, 2112, 2124, 2144, 2171, 2198, 2230, 2303, 2357, 2368, 2391, 2409, 2424,
+        2677,
+    ];
+    for seed in early.into_iter().chain(rare) {
         keeps_every_invariant(&["--merges", "--seed", &seed.to_string()]);
     }
 }

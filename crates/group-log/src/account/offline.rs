@@ -164,6 +164,26 @@ impl Account {
         self.incarnation() > 0 && self.devices.is_empty()
     }
 
+    /// Returns the devices that a site's `changes` revoke, and that were revoked elsewhere before this report.
+    ///
+    /// A report may be repeated, also by the site's other gateway. The account's last revocation then has the time of the site's last one.
+    pub fn revoked_before(&self, person: &ClientId, changes: &[Offline], now: u64) -> Vec<ClientId> {
+        let last = changes.iter().rfind(|of| matches!(of.change, OfflineChange::Revoke { .. }));
+        if last.map(|of| of.at_ms / 1000) == self.revocations.as_ref().map(|all| all.at) {
+            return Vec::new();
+        }
+        let (mut account, mut preceded) = (self.clone(), Vec::new());
+        for offline in changes {
+            let retired = account.apply_offline(person, offline, now).unwrap_or_default();
+            if let OfflineChange::Revoke { client, .. } = &offline.change
+                && retired.is_empty()
+            {
+                preceded.push(client.clone());
+            }
+        }
+        preceded
+    }
+
     /// The key of the device that is listed under this name.
     pub fn key_of(&self, client: &ClientId) -> Option<Digest> {
         self.devices.iter().find(|device| device.client == *client).map(|device| device.key)

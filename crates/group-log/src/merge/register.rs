@@ -72,7 +72,7 @@ pub(super) struct Value {
     pub(super) allows: bool,
     pub(super) writes: Vec<Write>,
     /// The sequence number of the last decision about the register, even a refused one. 0 if there was none, or if
-    /// it was too old to be judged and may have overridden the writes.
+    /// it was too old to be judged.
     pub(super) decided: u64,
 }
 
@@ -87,7 +87,7 @@ impl Value {
         self.writes.iter().map(|write| write.seq).fold(self.decided, u64::max)
     }
 
-    /// Returns the entries that a decision may have overridden, which was too old to be judged.
+    /// Returns the entries whose writes may not hold, because the last decision was too old to be judged.
     pub(super) fn doubtful_writes(&self) -> impl Iterator<Item = EntryId> {
         self.writes.iter().filter_map(|write| write.entry).filter(|_| self.decided == 0)
     }

@@ -129,20 +129,25 @@ impl Roster {
         notices
     }
 
-    /// Older replicas may count an act that is too old for this one. It changes no value here, but [`Roster::follow`] can then tell which
-    /// writes it has overridden, or when it is overridden itself.
+    /// Older replicas may count an act that is too old for this one, or refuse it. It changes no value here, but [`Roster::follow`] can then
+    /// tell which writes do not hold.
     fn watch(&mut self, seq: u64, Decision { entry, author, seen, .. }: &Decision, act: &Act) {
         for register in act.registers() {
             let mut value = self.value(&register);
-            let is_unseen = |write: &Write| write.entry.is_some() && !write.is_in(seen);
             match (value.allows, act.allows()) {
                 (true, true) if self.check_authority(author, act).is_ok() => {
                     value.write(Write { entry: Some(*entry), seq }, true, &Seen::default());
-                    value.decided = seq;
                 }
-                (true, false) if value.writes.iter().any(is_unseen) => value.decided = 0,
+                (true, false) if value.writes.iter().any(|write| write.entry.is_some()) => {
+                    value
+                        .writes
+                        .iter_mut()
+                        .filter(|write| write.is_in(seen))
+                        .for_each(|write| write.entry = None);
+                }
                 _ => continue,
             }
+            value.decided = 0;
             self.registers.insert(register, value);
         }
     }
@@ -186,8 +191,9 @@ impl Roster {
     /// Returns the acts of a commit that depend on nothing which was decided after `position`.
     fn acts_to_follow(&self, position: u64, before: &Tree, after: &Tree) -> Vec<Act> {
         let is_current = |register: &Register| self.value(register).decided <= position;
-        let (mut acts, stale): (Vec<_>, Vec<_>) =
-            before.acts_to(after).into_iter().partition(|act| act.registers().iter().all(is_current));
+        let is_in_doubt = |act: &Act| self.value(&act.main_register()).doubtful_writes().next().is_some();
+        let is_followed = |act: &Act| act.registers().iter().all(is_current) || is_in_doubt(act);
+        let (mut acts, stale): (Vec<_>, Vec<_>) = before.acts_to(after).into_iter().partition(is_followed);
         let is_undisputed =
             |device: &&Device| self.admits(device) && is_current(&Register::Device((*device).clone()));
         let undisputed: BTreeSet<_> =
@@ -195,10 +201,7 @@ impl Roster {
         let may_name_heir = stale.iter().any(|act| matches!(act, Act::Demote(_) | Act::Remove(_)));
         acts.retain(|act| match act {
             // A member whose leaves go only because their devices are excluded is missing from then on, not removed.
-            Act::Remove(person) => {
-                undisputed.contains(person)
-                    || self.value(&Register::Member(person.clone())).doubtful_writes().next().is_some()
-            }
+            Act::Remove(person) => undisputed.contains(person) || is_in_doubt(act),
             Act::Promote(_) => !may_name_heir,
             _ => true,
         });

@@ -187,6 +187,21 @@ fn of_two_decisions_the_more_restrictive_holds() {
 }
 
 #[test]
+fn a_site_learns_that_the_directory_has_revoked_a_device_first() {
+    for_all_partitions(|site, directory, ashore, story| {
+        let (phone, ann) = (&directory.devices[0], id("ann"));
+        let preceded = directory.account.revoked_before(&ann, &site.accepted, 100);
+        if site.revoked.contains(phone) && directory.revoked.contains(phone) {
+            assert!(preceded.contains(&phone.client), "{story}");
+        }
+        if ashore.is_empty() {
+            let after = report(directory.account.clone(), &site.accepted);
+            assert_eq!([preceded, after.revoked_before(&ann, &site.accepted, 101)], [[], []], "{story}");
+        }
+    });
+}
+
+#[test]
 fn what_a_site_has_accepted_holds_if_nothing_else_was_changed() {
     for_all_partitions(|site, directory, ashore, story| {
         if ashore.is_empty() {

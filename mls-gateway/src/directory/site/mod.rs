@@ -32,14 +32,17 @@ use group_log::{
 };
 use parking_lot::Mutex;
 use service_kit::{clock::SharedClock, rng::Randomness};
-use tokio::sync::{broadcast, watch as signal};
+use tokio::{
+    sync::{broadcast, watch as signal},
+    time::timeout,
+};
 
 pub(crate) use self::person::Request;
 use self::person::{Marks, Person, Refusal};
 use crate::{
     error::GatewayError,
     identity::{LocalRestriction, Restrictions},
-    limits::{PENDING_CHANGES_MAX, RESIDENT_INTERVAL, SIGNALS_QUEUED},
+    limits::{PENDING_CHANGES_MAX, RESIDENT_INTERVAL, SIGNALS_QUEUED, SUBMIT_DEADLINE},
     paths::Paths,
     store::{Store, StoreError},
 };
@@ -70,7 +73,15 @@ struct State {
     version: u64,
     requests: watch::Requests,
     /// The devices that were signed out or revoked here since the start, the newest last. Their entries may be reported after that change.
-    retired: VecDeque<(ClientId, bool)>,
+    retired: VecDeque<Retired>,
+}
+
+struct Retired {
+    client: ClientId,
+    key: Digest,
+    has_signed_out: bool,
+    /// The directory had revoked it before this site's report, so a thief may have signed out.
+    is_revoked_elsewhere: bool,
 }
 
 struct Known {
@@ -151,14 +162,17 @@ impl SiteDirectory {
         !self.away.is_zero()
     }
 
-    /// If this site has revoked a device: whether the device has signed out by itself.
-    pub(crate) fn retirement(&self, client: &ClientId) -> Option<bool> {
-        self.state
-            .lock()
-            .retired
-            .iter()
-            .find(|(other, _)| other == client)
-            .map(|(_, has_signed_out)| *has_signed_out)
+    /// If this site has revoked a device before anybody else: whether the device has signed out by itself. Only the directory's answer to
+    /// the report says who was first.
+    pub(crate) async fn retirement(&self, client: &ClientId) -> Option<bool> {
+        let find = || {
+            let state = self.state.lock();
+            let retired = state.retired.iter().find(|of| of.client == *client && !of.is_revoked_elsewhere);
+            retired.map(|of| of.has_signed_out)
+        };
+        find()?;
+        _ = timeout(SUBMIT_DEADLINE, self.until_sent(&[client.person()])).await;
+        find()
     }
 
     pub(super) fn is_usable(&self) -> bool {
@@ -196,9 +210,16 @@ impl SiteDirectory {
         let until =
             if has_changes { u64::MAX } else { person.entry.as_ref().map_or(0, |entry| entry.restriction) };
         let before = state.people.remove(&id);
-        for (client, has_signed_out) in person.revoked_devices() {
-            state.retired.retain(|(other, _)| other != client);
-            state.retired.push_back((client.clone(), has_signed_out));
+        for (client, key, has_signed_out) in person.revoked_devices() {
+            let is_revoked_elsewhere =
+                state.retired.iter().any(|of| of.key == key && of.is_revoked_elsewhere);
+            state.retired.retain(|other| other.client != *client);
+            state.retired.push_back(Retired {
+                client: client.clone(),
+                key,
+                has_signed_out,
+                is_revoked_elsewhere,
+            });
         }
         state.retired.drain(..state.retired.len().saturating_sub(MAX_SITE_RESIDENTS));
         let restriction = (until > self.restrictions.last())

@@ -152,12 +152,14 @@ impl Person {
         devices.collect()
     }
 
-    /// The devices that pending changes revoke, and whether each has signed out by itself.
-    pub(super) fn revoked_devices(&self) -> impl Iterator<Item = (&ClientId, bool)> {
+    /// The devices that pending changes revoke, with their keys, and whether each has signed out by itself.
+    pub(super) fn revoked_devices(&self) -> impl Iterator<Item = (&ClientId, account::Digest, bool)> {
         self.changes().filter_map(|(_, offline)| match &offline.change {
-            account::OfflineChange::Revoke { client, key } => {
-                Some((client, offline.by.as_ref().is_some_and(|by| by.client == *client && by.key == *key)))
-            }
+            account::OfflineChange::Revoke { client, key } => Some((
+                client,
+                *key,
+                offline.by.as_ref().is_some_and(|by| by.client == *client && by.key == *key),
+            )),
             _ => None,
         })
     }

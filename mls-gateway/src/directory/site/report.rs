@@ -87,7 +87,12 @@ impl SiteDirectory {
         let changes = person.changes().map(|(wire, _)| wire.clone()).collect();
         let report = command::Command::ReportAccount(ReportAccount { person: person.id.to_bytes(), changes });
         match paths.submit(DIRECTORY_SHARD, &Command { command: Some(report) }).await {
-            Ok(Final::AccountChanged(_)) if self.is_site() => {}
+            Ok(Final::AccountChanged(changed)) if self.is_site() => {
+                for retired in &mut self.state.lock().retired {
+                    retired.is_revoked_elsewhere |=
+                        changed.revoked_before.contains(&retired.client.to_bytes());
+                }
+            }
             Ok(Final::AccountChanged(changed)) => return self.forget_reported(&person, changed.number).await,
             Ok(Final::Refused(refused)) if refused.reason() == Reason::PermissionDenied => {
                 tracing::warn!(

@@ -69,7 +69,7 @@ pub(super) fn write(
         }
         Err(denied) => return Ok(Outcome::Refused(refused(Reason::TooLarge, denied, []))),
     };
-    Ok(Outcome::AccountChanged(AccountChanged { number }))
+    Ok(Outcome::AccountChanged(AccountChanged { number, ..Default::default() }))
 }
 
 /// Whether the client's person has muted the group. `row` reads a row. A record that cannot be decoded mutes nothing.

@@ -97,7 +97,10 @@ pub(super) fn change(
         Ok(()) => return opened.store(batch, origin),
         // The same command again, after a lost answer.
         Err(_) if is_erased && matches!(change, Some(Change::Erase(_))) => {
-            return Ok(Outcome::AccountChanged(AccountChanged { number: opened.number }));
+            return Ok(Outcome::AccountChanged(AccountChanged {
+                number: opened.number,
+                ..Default::default()
+            }));
         }
         Err(denied @ Denied::TooManyBlocked) => refused(Reason::TooLarge, denied, []),
         Err(denied @ Denied::BlocksItself) => refused(Reason::Malformed, denied, []),
@@ -125,6 +128,7 @@ pub(super) fn report(
         (Err(error), _) | (_, Err(error)) => return Ok(bad(&error)),
     };
     let (mut opened, mut uploads) = (Opened::load(batch, person.clone())?, Vec::new());
+    let revoked_before = opened.account.revoked_before(&person, &read, origin.at_ms / 1000);
     for (wire, offline) in changes.into_iter().zip(read) {
         let Ok(retired) = opened.account.apply_offline(&person, &offline, origin.at_ms / 1000) else {
             continue;
@@ -136,7 +140,10 @@ pub(super) fn report(
     }
     uploads.retain(|(by, _)| opened.account.is_current(by));
     // First, because it deletes the KeyPackages under the names of retired devices.
-    let outcome = opened.store(batch, origin)?;
+    let mut outcome = opened.store(batch, origin)?;
+    if let Outcome::AccountChanged(changed) = &mut outcome {
+        changed.revoked_before = revoked_before.iter().map(ClientId::to_bytes).collect();
+    }
     for (by, upload) in uploads {
         let key_packages = upload.last_resorts.into_iter().filter(|package| package.last_resort).collect();
         let upload =
@@ -241,7 +248,7 @@ impl Opened {
         }
         let row = [&self.number.to_be_bytes()[..], &self.account.encode()].concat();
         batch.put(&RowKey::Account { person: &digest(self.person.as_bytes()) }, row);
-        Ok(Outcome::AccountChanged(AccountChanged { number: self.number }))
+        Ok(Outcome::AccountChanged(AccountChanged { number: self.number, ..Default::default() }))
     }
 }
 

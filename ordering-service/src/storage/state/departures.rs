@@ -60,7 +60,7 @@ pub(super) fn restart(
         through += 1;
     }
     note_erasure(batch)?;
-    Ok(Outcome::AccountChanged(AccountChanged { number: through }))
+    Ok(Outcome::AccountChanged(AccountChanged { number: through, ..Default::default() }))
 }
 
 /// A step of a data shard, or the directory's last one. The same command again changes nothing.
@@ -89,7 +89,7 @@ pub(super) fn forget(
     if is_directory || done > before {
         note_erasure(batch)?;
     }
-    Ok(Outcome::AccountChanged(AccountChanged { number: done }))
+    Ok(Outcome::AccountChanged(AccountChanged { number: done, ..Default::default() }))
 }
 
 /// Deletes at most `room` rows of a data shard, and counts them off. Returns whether the device is through.

@@ -83,7 +83,10 @@ impl Crew<'_> {
             };
             let was_told =
                 author.was_told_to_leave || author.failures.iter().any(|told| told.starts_with(&subject));
-            if shown.registers[&register] != value && !was_told {
+            let shown = shown.registers[&register];
+            // Somebody who is banned is no admin either.
+            let holds = shown == value || (shown == Value::Banned && self.ledger.is_demotion(decision));
+            if !holds && !was_told {
                 let (author, change) = (self.cast.name(decision.author), decision.change);
                 faults.push(format!(
                     "report: {change:?} by {author} does not hold, and that device was not told"

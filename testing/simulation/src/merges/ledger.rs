@@ -305,6 +305,11 @@ impl Ledger {
         self.among(!1).filter(stands).map(|(_, decision)| decision)
     }
 
+    pub(super) fn is_demotion(&self, decision: &Decision) -> bool {
+        let (register, value) = decision.writes[0];
+        value == Value::Member && self.in_hindsight(decision.knew).values(register).contains(&Value::Admin)
+    }
+
     /// Whether a device may still be trying to make a change.
     pub(super) fn has_unanswered(&self, device: DeviceId) -> bool {
         self.among(self.unanswered).any(|(_, of)| of.author == device && of.change != Change::SignIn)

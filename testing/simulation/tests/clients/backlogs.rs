@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use group_log::{Content, fork::Item};
 use mls_client::{
-    GroupId, Options, Role, Status,
+    GroupId, Options, Rights, Role, Status,
     app::{Delivery, Group, GroupKind, Invitations, TimelineQuery},
 };
 use simulation::wire::{GATEWAYS, Party, Quality};
@@ -235,8 +235,16 @@ fn a_removal_ashore_spares_the_posts_aboard_but_no_edit_or_deletion() {
     });
 }
 
-/// Bob's tablet posts aboard. Then it signs out there, or else his phone revokes it.
-async fn retire_a_device_aboard(service: &Service, signs_out: bool) -> Vec<String> {
+#[derive(Clone, Copy, PartialEq)]
+enum Retirement {
+    SignOut,
+    RevokedAboard,
+    /// What a thief can do.
+    SignOutAfterRevocationAshore,
+}
+
+/// Bob's tablet posts aboard, and is retired before the line returns.
+async fn retire_a_device_aboard(service: &Service, how: Retirement) -> Vec<String> {
     let names = ["ann", "cid", "bob;device=phone", "bob;device=tablet"];
     let (members, id) = story_with(service, &names, impatient()).await;
     members.iter().for_each(|member| member.transport.faults().knows_devices = true);
@@ -252,27 +260,79 @@ async fn retire_a_device_aboard(service: &Service, signs_out: bool) -> Vec<Strin
     say(tablet, "report").await;
     tablet.rename("renamed").await.unwrap();
     members[2..].iter().for_each(|member| member.transport.faults().has_accounts = true);
-    match signs_out {
-        true => members[3].sign_out().await.unwrap(),
-        false => members[2].revoke_device(members[3].id()).await.unwrap(),
+    if how == Retirement::SignOutAfterRevocationAshore {
+        members[2].move_to(0);
+        members[2].revoke_device(members[3].id()).await.unwrap();
+        // The directory takes a sign-out in the same second for the revocation that it has stored.
+        sleep(Duration::from_secs(1)).await;
+    }
+    match how {
+        Retirement::RevokedAboard => members[2].revoke_device(members[3].id()).await.unwrap(),
+        _ => members[3].sign_out().await.unwrap(),
+    }
+    if how == Retirement::SignOutAfterRevocationAshore {
+        // The backlog reaches the log while the tablet has its leaf.
+        service.heal().await;
+        service.stable(&id).await;
     }
     members[2].remove_gone(&id).await.unwrap();
-    heal_until_reported(service, &id).await;
+    if how != Retirement::SignOutAfterRevocationAshore {
+        heal_until_reported(service, &id).await;
+    }
     service.stable(&id).await;
     exchange(&members[..3], &id).await;
     assert_eq!((texts(phone), members[0].group(&id).unwrap().members.len()), (texts(ann), 3));
-    assert!(members[..3].iter().all(|member| member.shared_name(&id).unwrap().is_some() == signs_out));
+    let is_named = |member: &Member| member.shared_name(&id).unwrap().is_some();
+    assert!(members[..3].iter().all(|member| is_named(member) == (how == Retirement::SignOut)));
     texts(ann)
 }
 
 #[test]
 fn the_posts_of_a_device_that_signs_out_aboard_count() {
-    simulate_with_a_site(async |service| assert_eq!(retire_a_device_aboard(service, true).await, ["report"]));
+    simulate_with_a_site(async |service| {
+        assert_eq!(retire_a_device_aboard(service, Retirement::SignOut).await, ["report"])
+    });
 }
 
 #[test]
 fn the_posts_of_a_device_that_another_one_revokes_aboard_do_not_count() {
-    simulate_with_a_site(async |service| assert_eq!(retire_a_device_aboard(service, false).await, [""; 0]));
+    simulate_with_a_site(async |service| {
+        assert_eq!(retire_a_device_aboard(service, Retirement::RevokedAboard).await, [""; 0])
+    });
+}
+
+#[test]
+fn a_sign_out_aboard_does_not_undo_a_revocation_ashore() {
+    let how = Retirement::SignOutAfterRevocationAshore;
+    simulate_with_a_site(async |service| assert_eq!(retire_a_device_aboard(service, how).await, [""; 0]));
+}
+
+#[test]
+fn a_demotion_or_removal_on_another_losing_branch_stops_a_name_before_its_repair() {
+    for is_removal in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (members, id) = story_with(service, &["ann", "cid", "bob"], impatient()).await;
+            let [ann, cid, bob] = &handles(&members, &id)[..] else { panic!() };
+            for admin in ["cid", "bob"] {
+                ann.set_role(admin, Role::Admin).await.unwrap();
+            }
+            ann.set_rights(Rights::ADMINS_ONLY).await.unwrap();
+            exchange(&members, &id).await;
+            members[1].move_to(SHIP - 1);
+            cut(service, &[0, 1, 2]).await;
+            ann.update().await.unwrap();
+            match is_removal {
+                true => cid.remove(&["bob"]).await.unwrap(),
+                false => cid.set_role("bob", Role::Member).await.unwrap(),
+            }
+            bob.rename("taken over").await.unwrap();
+            cut(service, &[0, 0, 1]).await;
+            service.heal().await;
+            service.stable(&id).await;
+            exchange(&members[..2], &id).await;
+            assert!(members[..2].iter().all(|member| member.shared_name(&id).unwrap().is_none()));
+        });
+    }
 }
 
 #[test]

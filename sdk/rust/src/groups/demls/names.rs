@@ -47,6 +47,17 @@ impl BranchWork<'_> {
         }
     }
 
+    /// Whether both the head, which has these members and roles, and the roster let a client name the group.
+    fn may_name_at_head(&self, client: &[u8], members: &Roster, roles: Option<&Roles>) -> bool {
+        let ids = members.ids();
+        let is_in_roster = |log: &Replica| {
+            let ids: Vec<_> = ids.iter().map(|id| id.to_vec().into()).collect();
+            ClientId::new(client.to_vec()).is_ok_and(|client| log.includes(&client))
+                && may_name(log.roles_for(roles, &ids).as_ref(), client)
+        };
+        ids.contains(client) && may_name(roles, client) && self.decided_roster().is_none_or(is_in_roster)
+    }
+
     /// Whether the roster lets a client name the group, although the head may not be repaired yet.
     fn awaits_right_to_name(&self, sender: &[u8]) -> Result<bool, Error> {
         Ok(self.outlook()?.is_some_and(|outlook| permits_name(&outlook, sender)))
@@ -96,9 +107,7 @@ impl BranchWork<'_> {
             Some(members) => {
                 let roles = self.look_at(&head, roles::of)?;
                 let has_newcomer = |readers: Roster| members.since(&readers).next().is_some();
-                let is_permitted = members.ids().contains(sender)
-                    && may_name(roles.as_ref(), sender)
-                    && !self.is_banned(sender);
+                let is_permitted = self.may_name_at_head(sender, &members, roles.as_ref());
                 Judgement {
                     holds: recorded.author_device != AuthorDevice::Retired
                         && (is_permitted
@@ -108,7 +117,7 @@ impl BranchWork<'_> {
                     is_missed: recorded.is_late
                         || !is_permitted
                         || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
-                    may_retell: may_name(roles.as_ref(), me.as_bytes()),
+                    may_retell: self.may_name_at_head(me.as_bytes(), &members, roles.as_ref()),
                 }
             }
             // This client is a member only on a branch.
