@@ -6,7 +6,6 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use concordat_proto::{convert, log::v1 as pb};
-use futures::future::OptionFuture;
 use group_log::{
     ClientId, Content, EntryKind, StateId, View,
     fork::{BranchEntry, ForkView, LeafId, Recorded},
@@ -205,21 +204,19 @@ impl Group {
             leaf.stamp.iter_mut().for_each(|stamp| stamp.mark = None);
         }
         let due = directory.run(reach, |accounts| due_leaves(&state, accounts)).await?;
-        let is_retired = due.values().any(|due| matches!(due, Due::Retired | Due::Erased));
-        if !is_retired {
-            return Ok(AuthorDevice::Unknown);
-        }
-        Ok(
-            match OptionFuture::from(directory.copy().map(|site| site.retirement(&entry.author)))
-                .await
-                .flatten()
-            {
-                Some(has_signed_out) if has_signed_out || entry.is_commit() => {
-                    AuthorDevice::RetiredAfterwards
+        let Tree::Known(leaves) = &state.tree else { return Ok(AuthorDevice::Unknown) };
+        let mut device = AuthorDevice::Unknown;
+        for (index, _) in due.iter().filter(|(_, due)| matches!(due, Due::Retired | Due::Erased)) {
+            let generation = leaves.get(index).and_then(|leaf| leaf.stamp?.generation);
+            let Some(site) = directory.copy() else { return Ok(AuthorDevice::Retired) };
+            match site.retirement(&entry.author, generation).await {
+                Some(is_voluntary) if is_voluntary || entry.is_commit() => {
+                    device = AuthorDevice::RetiredAfterwards
                 }
-                _ => AuthorDevice::Retired,
-            },
-        )
+                _ => return Ok(AuthorDevice::Retired),
+            }
+        }
+        Ok(device)
     }
 
     /// Whether the log has removed the leaf that signed a proposal in one of the log's states. Any member can upload a copy of such a

@@ -164,22 +164,27 @@ impl Account {
         self.incarnation() > 0 && self.devices.is_empty()
     }
 
-    /// Returns the devices that a site's `changes` revoke, and that were revoked elsewhere before this report.
+    /// Returns the keys of the devices that a site's `changes` revoke or replace, and that were retired elsewhere before this report.
     ///
     /// A report may be repeated, also by the site's other gateway. The account's last revocation then has the time of the site's last one.
-    pub fn revoked_before(&self, person: &ClientId, changes: &[Offline], now: u64) -> Vec<ClientId> {
+    pub fn revoked_before(&self, person: &ClientId, changes: &[Offline], now: u64) -> Vec<Digest> {
         let last = changes.iter().rfind(|of| matches!(of.change, OfflineChange::Revoke { .. }));
-        if last.map(|of| of.at_ms / 1000) == self.revocations.as_ref().map(|all| all.at) {
+        if last.zip(self.revocations.as_ref()).is_some_and(|(last, all)| last.at_ms / 1000 == all.at) {
             return Vec::new();
         }
         let (mut account, mut preceded) = (self.clone(), Vec::new());
         for offline in changes {
-            let retired = account.apply_offline(person, offline, now).unwrap_or_default();
-            if let OfflineChange::Revoke { client, .. } = &offline.change
-                && retired.is_empty()
-            {
-                preceded.push(client.clone());
-            }
+            let listed = |client| account.key_of(client);
+            preceded.extend(match (&offline.change, &offline.by) {
+                (OfflineChange::Revoke { client, key }, _) => {
+                    Some(*key).filter(|key| listed(client) != Some(*key))
+                }
+                (OfflineChange::Register { replaces }, Some(by)) => {
+                    replaces.filter(|key| ![Some(*key), Some(by.key)].contains(&listed(&by.client)))
+                }
+                _ => None,
+            });
+            _ = account.apply_offline(person, offline, now);
         }
         preceded
     }

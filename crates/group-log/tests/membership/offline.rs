@@ -192,11 +192,16 @@ fn a_site_learns_that_the_directory_has_revoked_a_device_first() {
         let (phone, ann) = (&directory.devices[0], id("ann"));
         let preceded = directory.account.revoked_before(&ann, &site.accepted, 100);
         if site.revoked.contains(phone) && directory.revoked.contains(phone) {
-            assert!(preceded.contains(&phone.client), "{story}");
+            assert!(preceded.contains(&phone.key), "{story}");
         }
         if ashore.is_empty() {
             let after = report(directory.account.clone(), &site.accepted);
-            assert_eq!([preceded, after.revoked_before(&ann, &site.accepted, 101)], [[], []], "{story}");
+            assert!(preceded.is_empty(), "{story}");
+            let has_revoked = !site.revoked.is_empty();
+            assert!(
+                !has_revoked || after.revoked_before(&ann, &site.accepted, 101).is_empty(),
+                "repeated: {story}"
+            );
         }
     });
 }

@@ -9,10 +9,11 @@ mod answers;
 mod person;
 mod regional;
 mod report;
+mod retired;
 mod watch;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
@@ -72,16 +73,6 @@ struct State {
     /// Rises with every change of a person.
     version: u64,
     requests: watch::Requests,
-    /// The devices that were signed out or revoked here since the start, the newest last. Their entries may be reported after that change.
-    retired: VecDeque<Retired>,
-}
-
-struct Retired {
-    client: ClientId,
-    key: Digest,
-    has_signed_out: bool,
-    /// The directory had revoked it before this site's report, so a thief may have signed out.
-    is_revoked_elsewhere: bool,
 }
 
 struct Known {
@@ -162,14 +153,10 @@ impl SiteDirectory {
         !self.away.is_zero()
     }
 
-    /// If this site has revoked a device before anybody else: whether the device has signed out by itself. Only the directory's answer to
+    /// If this site has retired a leaf's device before anybody else: whether the device went voluntarily. Only the directory's answer to
     /// the report says who was first.
-    pub(crate) async fn retirement(&self, client: &ClientId) -> Option<bool> {
-        let find = || {
-            let state = self.state.lock();
-            let retired = state.retired.iter().find(|of| of.client == *client && !of.is_revoked_elsewhere);
-            retired.map(|of| of.has_signed_out)
-        };
+    pub(crate) async fn retirement(&self, client: &ClientId, generation: Option<u64>) -> Option<bool> {
+        let find = || self.state.lock().person(&client.person())?.retired.is_voluntary(client, generation);
         find()?;
         _ = timeout(SUBMIT_DEADLINE, self.until_sent(&[client.person()])).await;
         find()
@@ -210,18 +197,6 @@ impl SiteDirectory {
         let until =
             if has_changes { u64::MAX } else { person.entry.as_ref().map_or(0, |entry| entry.restriction) };
         let before = state.people.remove(&id);
-        for (client, key, has_signed_out) in person.revoked_devices() {
-            let is_revoked_elsewhere =
-                state.retired.iter().any(|of| of.key == key && of.is_revoked_elsewhere);
-            state.retired.retain(|other| other.client != *client);
-            state.retired.push_back(Retired {
-                client: client.clone(),
-                key,
-                has_signed_out,
-                is_revoked_elsewhere,
-            });
-        }
-        state.retired.drain(..state.retired.len().saturating_sub(MAX_SITE_RESIDENTS));
         let restriction = (until > self.restrictions.last())
             .then(|| person.view().account.restriction(person.id.as_bytes()));
         let local = restriction.flatten().map(|restriction| {

@@ -18,6 +18,7 @@ use group_log::{
 };
 use prost::Message;
 
+use super::retired::Retirements;
 use crate::limits::{PENDING_CHANGES_MAX, RELAY_PEERS_MAX};
 
 /// For each gateway, the time of the last of its changes.
@@ -54,6 +55,7 @@ pub(super) struct Person {
     changes: BTreeMap<(u64, Bytes), (OfflineChange, Offline)>,
     /// What `entry` includes.
     reported: Marks,
+    pub retired: Retirements,
 }
 
 /// An account with the pending changes applied.
@@ -75,6 +77,7 @@ impl Person {
             resident_until_ms: 0,
             changes: BTreeMap::new(),
             reported: Marks::new(),
+            retired: Retirements::default(),
         }
     }
 
@@ -87,18 +90,29 @@ impl Person {
             let offline = Offline::try_from(&change).ok()?;
             Some(((change.at_ms, pending.gateway_id), (change, offline)))
         };
-        let person = Self {
+        let mut person = Self {
             id: ClientId::new(wire.person).ok().filter(|id| id.device().is_none())?,
             entry: wire.entry,
             index: wire.index,
             resident_until_ms: wire.resident_until_ms,
             changes: wire.changes.into_iter().map(read).collect::<Option<_>>()?,
             reported: wire.reported.into_iter().map(|mark| (mark.gateway_id, mark.at_ms)).collect(),
+            retired: Retirements::default(),
         };
         let is_own = |entry: &DirectoryEntry| {
             entry.person == person.id.as_bytes() && Account::decode(&entry.account).is_ok()
         };
-        (person.entry.as_ref().is_none_or(is_own) && person.is_within_bounds()).then_some(person)
+        if !person.entry.as_ref().is_none_or(is_own) || !person.is_within_bounds() {
+            return None;
+        }
+        person.retired.extend(wire.retired);
+        // An older gateway keeps no such records.
+        if !person.changed_devices().is_empty() {
+            let mut retired = std::mem::take(&mut person.retired);
+            person.replay(|account, offline| retired.note(account, offline));
+            person.retired = retired;
+        }
+        Some(person)
     }
 
     pub(super) fn to_wire(&self) -> SitePerson {
@@ -115,6 +129,7 @@ impl Person {
             resident_until_ms: self.resident_until_ms,
             changes: changes.collect(),
             reported: reported.collect(),
+            retired: self.retired.records(),
         }
     }
 
@@ -152,19 +167,12 @@ impl Person {
         devices.collect()
     }
 
-    /// The devices that pending changes revoke, with their keys, and whether each has signed out by itself.
-    pub(super) fn revoked_devices(&self) -> impl Iterator<Item = (&ClientId, account::Digest, bool)> {
-        self.changes().filter_map(|(_, offline)| match &offline.change {
-            account::OfflineChange::Revoke { client, key } => Some((
-                client,
-                *key,
-                offline.by.as_ref().is_some_and(|by| by.client == *client && by.key == *key),
-            )),
-            _ => None,
-        })
+    pub(super) fn view(&self) -> View {
+        self.replay(|_, _| {})
     }
 
-    pub(super) fn view(&self) -> View {
+    /// Calls `before` with each pending change, and the account that it applies to.
+    fn replay(&self, mut before: impl FnMut(&Account, &Offline)) -> View {
         let mut view = View::default();
         if let Some(entry) = &self.entry {
             view.account = Account::decode(&entry.account).unwrap_or_default();
@@ -173,6 +181,7 @@ impl Person {
         }
         view.account.start_generations();
         for (wire, offline) in self.changes() {
+            before(&view.account, offline);
             // The directory is going to skip it, too.
             _ = view.apply(&self.id, wire, offline);
         }
@@ -245,6 +254,7 @@ impl Person {
             change: Some(change),
         };
         let offline = Offline::try_from(&wire).map_err(|_| Refusal::NeedsCluster)?;
+        self.retired.note(&view.account, &offline);
         view.apply(&self.id, &wire, &offline).map_err(Refusal::Conflict)?;
         self.changes.insert((wire.at_ms, gateway.clone()), (wire, offline));
         self.compact();
@@ -312,6 +322,7 @@ impl Person {
         }
         self.resident_until_ms = self.resident_until_ms.max(other.resident_until_ms);
         self.changes.append(&mut other.changes);
+        self.retired.extend(other.retired.records());
         // The newer entry includes whatever the older one does.
         self.mark_reported(&other.reported);
         self.compact();
@@ -407,6 +418,28 @@ mod tests {
             ann.accept((&A, 1), None, Request::Revoke(device("unknown").client)),
             Err(Refusal::NeedsCluster)
         );
+    }
+
+    #[test]
+    fn a_retirement_is_kept_after_its_report_and_covers_one_generation() {
+        let (mut ann, phone, pad) = (Person::new(id("ann")), device("phone"), device("pad"));
+        let next_pad = Presented::new(pad.client.clone(), b"another secret", u64::MAX);
+        ann.accept((&A, 1), Some(&pad), Request::Register).unwrap();
+        ann.accept((&A, 1), Some(&next_pad), Request::Revoke(pad.client.clone())).unwrap();
+        let verdicts = |ann: &Person| [0, 1, 2].map(|of| ann.retired.is_voluntary(&pad.client, Some(of)));
+        let of_older_gateway = SitePerson { retired: Vec::new(), ..ann.to_wire() };
+        assert_eq!(Person::from_wire(of_older_gateway).as_ref(), Some(&ann));
+
+        let mut revoked = ann.clone();
+        revoked.accept((&A, 1), Some(&phone), Request::Register).unwrap();
+        revoked.accept((&A, 1), None, Request::Revoke(phone.client.clone())).unwrap();
+        assert_eq!(revoked.retired.is_voluntary(&phone.client, Some(2)), Some(false));
+
+        ann.mark_reported(&ann.marks());
+        let mut restarted = Person::from_wire(ann.to_wire()).unwrap();
+        assert_eq!(verdicts(&restarted), [Some(true), Some(true), None]);
+        restarted.retired.mark_preceded(&[Bytes::copy_from_slice(&pad.key)]);
+        assert_eq!(verdicts(&ann.merged(restarted).unwrap()), [None, Some(true), None]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use concordat_proto::{
     log::v1::Reason,
     ordering::v1::{Command, ReportAccount, command},
@@ -25,6 +26,7 @@ use crate::{
     },
     paths::Paths,
     relay::Relay,
+    store::StoreError,
 };
 
 impl SiteDirectory {
@@ -88,9 +90,9 @@ impl SiteDirectory {
         let report = command::Command::ReportAccount(ReportAccount { person: person.id.to_bytes(), changes });
         match paths.submit(DIRECTORY_SHARD, &Command { command: Some(report) }).await {
             Ok(Final::AccountChanged(changed)) if self.is_site() => {
-                for retired in &mut self.state.lock().retired {
-                    retired.is_revoked_elsewhere |=
-                        changed.revoked_before.contains(&retired.client.to_bytes());
+                if let Err(error) = self.mark_preceded(&person.id, &changed.revoked_before).await {
+                    tracing::warn!(%error, "cannot store that a device was revoked elsewhere");
+                    return false;
                 }
             }
             Ok(Final::AccountChanged(changed)) => return self.forget_reported(&person, changed.number).await,
@@ -112,6 +114,19 @@ impl SiteDirectory {
         }
         self.changed.send_replace(());
         true
+    }
+
+    async fn mark_preceded(&self, id: &ClientId, keys: &[Bytes]) -> Result<(), StoreError> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        {
+            let mut state = self.state.lock();
+            let mut person = state.person_or_new(id);
+            person.retired.mark_preceded(keys);
+            self.put(&mut state, person)?;
+        }
+        self.sync().await
     }
 
     /// Sends each other gateway of the site the residents that have changed. Never returns.

@@ -142,7 +142,7 @@ pub(super) fn report(
     // First, because it deletes the KeyPackages under the names of retired devices.
     let mut outcome = opened.store(batch, origin)?;
     if let Outcome::AccountChanged(changed) = &mut outcome {
-        changed.revoked_before = revoked_before.iter().map(ClientId::to_bytes).collect();
+        changed.revoked_before = revoked_before.iter().map(|key| key.to_vec().into()).collect();
     }
     for (by, upload) in uploads {
         let key_packages = upload.last_resorts.into_iter().filter(|package| package.last_resort).collect();
