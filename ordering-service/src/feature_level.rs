@@ -52,3 +52,7 @@ pub(crate) const EARLIER_ANSWERS: u32 = 12;
 pub(crate) const RESYNCS_WHILE_OWED: u32 = 13;
 /// A client is notified once for each group that it has not muted, and can register at APNs and FCM.
 pub(crate) const PUSH_TOPICS: u32 = 14;
+/// Any external commit to a DeMLS group may precede the owed removals.
+pub(crate) const JOINS_WHILE_OWED: u32 = 15;
+/// The directory stores which change of a site has retired a device.
+pub(crate) const SITE_RETIREMENTS: u32 = 15;

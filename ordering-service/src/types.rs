@@ -17,7 +17,7 @@ pub type ShardId = u32;
 pub(crate) const DIRECTORY: ShardId = 0;
 
 /// The newest rules for what is replicated that this version knows.
-pub const NEWEST_RULES: u32 = 14;
+pub const NEWEST_RULES: u32 = 15;
 
 /// What the membership of a shard says about a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::{
+    convert::LOST_JOIN,
     gateway::v1::{ReadEntriesResponse, SubmitResponse, submit_response::Outcome},
     log::v1::{GroupKind, Head},
 };
@@ -167,7 +168,7 @@ impl Group {
         self.require_reader(delivery, client, u64::MAX, freshness).await
     }
 
-    /// Fails unless a client is a member, or may join because another device of its person is.
+    /// Fails unless a client is a member, or may join because another device of its person is or a lost branch has added it.
     pub(super) async fn require_person(
         &self,
         delivery: &Delivery,
@@ -175,6 +176,7 @@ impl Group {
         freshness: Freshness,
     ) -> Result<(), GatewayError> {
         match self.require_member(delivery, client, freshness).await {
+            Err(GatewayError::BranchLost(LOST_JOIN)) => Ok(()),
             Err(
                 denied @ (GatewayError::Denied(_)
                 | GatewayError::Removed { .. }

@@ -21,6 +21,8 @@ const NEW_DEVICE: u8 = 2;
 pub(crate) struct Lost {
     pub commit: EntryId,
     pub inviter: ClientId,
+    /// The epoch of the log at which the branch begins.
+    pub anchor_epoch: u64,
     /// The client was removed again, or its owner has departed since the fork.
     pub is_withdrawn: bool,
 }
@@ -65,6 +67,7 @@ impl GroupRows {
         Ok(Some(Lost {
             commit: EntryId(*commit),
             inviter: ClientId::new(inviter.to_vec()).map_err(|_| damaged())?,
+            anchor_epoch: dead.anchor_epoch,
             is_withdrawn: flags & WITHDRAWN != 0
                 || departed.withdraws(dead.anchor_epoch, is_new_device)
                 || self.removal(client)?.is_some_and(|of| of.is_concurrent_with(dead.anchor_epoch)),

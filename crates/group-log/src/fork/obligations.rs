@@ -18,10 +18,14 @@ pub fn covers(fork: &ForkState, facts: &CommitFacts) -> bool {
     fork.owed.iter().all(|leaf| facts.removes.contains(leaf) && facts.author != Some(*leaf))
 }
 
-/// Whether this is an external commit by which a member who stays replaces its leaf. Such a commit cannot remove anybody else (RFC 9420
-/// section 12.2), and after a restore nobody may be able to make the removals without one.
-pub(super) fn is_admitted_resync<V: ForkView>(draft: &Draft<'_, V>, facts: &CommitFacts) -> Read<bool, V> {
-    let (None, [old], [_]) = (facts.author, &facts.removes[..], &facts.adds[..]) else { return Ok(false) };
+/// Whether this is an external commit that may precede the owed removals. Such a commit cannot remove anybody else (RFC 9420 section
+/// 12.2), and nobody may be able to make the removals without one: after a restore, or if all other leaves are due.
+pub(super) fn is_admitted_join<V: ForkView>(draft: &Draft<'_, V>, facts: &CommitFacts) -> Read<bool, V> {
+    let (None, [_]) = (facts.author, &facts.adds[..]) else { return Ok(false) };
+    if draft.view.admits_joins()? {
+        return Ok(true);
+    }
+    let [old] = &facts.removes[..] else { return Ok(false) };
     Ok(!draft.fork.owed.contains(old) && draft.is_member(old)? && draft.view.admits_resyncs()?)
 }
 

@@ -108,7 +108,7 @@ fn commit<V: ForkView>(
     if let Some(refusal) = closed(&head) {
         return Ok(refused(refusal));
     }
-    if !obligations::covers(&draft.fork, facts) && !obligations::is_admitted_resync(draft, facts)? {
+    if !obligations::covers(&draft.fork, facts) && !obligations::is_admitted_join(draft, facts)? {
         return Ok(remove_first(draft));
     }
     append(draft, id, id.as_state(), submission, facts)

@@ -47,6 +47,11 @@ pub trait ForkView: View {
         Ok(false)
     }
 
+    /// Whether any external commit may precede the owed removals. The default is `false`, as before feature level 15.
+    fn admits_joins(&self) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
+
     /// The removals of a commit that is a candidate, or is in the report that is being applied. Called only if
     /// there are [`roles`](Self::roles). With `None`, the commit is overruled.
     fn lost_removals(&self, _commit: &EntryId) -> Result<Option<LostRemovals>, Self::Error> {

@@ -10,7 +10,7 @@
 //!   cannot commit, add or vote. All other leaves are **live**.
 //! - A person is a **participant** while the tree has a leaf of their current account that has neither left
 //!   nor been removed. Any current device of a participant may join with an external commit, and any member
-//!   may add that device.
+//!   may add that device. The same holds for a device that the roster of a DeMLS group awaits.
 
 mod change;
 mod commit;
@@ -121,10 +121,11 @@ pub fn due_leaves(state: &State, accounts: &dyn Accounts) -> Result<BTreeMap<u32
 
 /// Whether a client that is no member may submit this kind of handshake at all. This needs no tree, so a stranger costs little.
 fn request(judge: &Judge<'_>, author: &ClientId, sender: Sender) -> Result<(), Refusal> {
+    let is_awaited = || judge.state.merged.as_ref().is_some_and(|merged| merged.awaits(author));
     match sender {
         // The group's context names the key of an external sender, whichever client submits for it (RFC 9420 section 12.1.8).
         Sender::External => Ok(()),
-        Sender::NewMemberCommit if judge.is_participant(&author.person()) => Ok(()),
+        Sender::NewMemberCommit if judge.is_participant(&author.person()) || is_awaited() => Ok(()),
         Sender::NewMemberCommit | Sender::NewMemberProposal => Ok(judge.admit_stranger(author, sender)?),
         Sender::Member => Err(Denial::Stranger.into()),
     }

@@ -311,6 +311,7 @@ impl Forkable {
         // A resync removes its own old leaf, which the fork rules would take for the removal that they wait for.
         if looked.sender == Sender::NewMemberCommit
             && self.copy.is_being_removed(&entry.author, &entry.facts.removes).await?
+            && !self.copy.roster().await?.is_some_and(|roster| roster.awaits(&entry.author))
         {
             return Err(Denial::Stranger.into());
         }

@@ -13,7 +13,7 @@ use group_log::{
     ClientId, Content, GroupId, StateId, View,
     account::Restriction,
     fork::ForkView,
-    membership::standing,
+    membership::{State, Tree, due_leaves, standing},
     merge::{Device, Person, Replica},
 };
 use tokio::time::timeout;
@@ -204,9 +204,12 @@ impl Forkable {
         error: GatewayError,
     ) -> GatewayError {
         let fact = async {
-            let is_lost = matches!(error, GatewayError::Denied(_) | GatewayError::Removed { .. })
-                && self.copy.rows.lost(client)?.is_some();
-            let Some(head) = self.copy.head()?.filter(|_| is_lost) else { return Ok(None) };
+            if !matches!(error, GatewayError::Denied(_) | GatewayError::Removed { .. }) {
+                return Ok(None);
+            }
+            let Some((lost, head)) = self.copy.rows.lost(client)?.zip(self.copy.head()?) else {
+                return Ok(None);
+            };
             if self.copy.is_member(client).await? {
                 return Ok(None);
             }
@@ -215,11 +218,14 @@ impl Forkable {
                 || delivery.directory.run(Reach::Offline, |accounts| standing(&state, accounts, client));
             Ok::<_, GatewayError>(match self.needs_leaf(delivery, state.merged.as_deref(), client).await? {
                 false => Some(LOST_WITHDRAWN),
-                // No external commit passes while a removal is owed.
+                // While a removal is owed, the commit that makes it also adds the device.
                 true if self.copy.rows.fork()?.owed.is_empty()
                     && !self.stays_out(delivery, client)?
                     && may_join().await?.may_join =>
                 {
+                    Some(LOST_JOIN)
+                }
+                true if self.lacks_adder(delivery, &state, client, lost.anchor_epoch).await? => {
                     Some(LOST_JOIN)
                 }
                 true => Some(LOST_WAIT),
@@ -229,6 +235,30 @@ impl Forkable {
             Ok(fact) => fact.map_or(error, GatewayError::BranchLost),
             Err(failure) => failure,
         }
+    }
+
+    /// Whether the roster awaits a device that no member can add. Only those who were there when its branch began can verify the addition.
+    async fn lacks_adder(
+        &self,
+        delivery: &Delivery,
+        state: &State,
+        client: &ClientId,
+        anchor_epoch: u64,
+    ) -> Result<bool, GatewayError> {
+        let (Some(roster), Tree::Known(leaves)) = (&state.merged, &state.tree) else { return Ok(false) };
+        let Some(ended) = self.copy.rows.commit_ending(anchor_epoch)?.filter(|_| roster.awaits(client))
+        else {
+            return Ok(false);
+        };
+        let witnesses = self.copy.members(&ended.parent).await?;
+        let due = delivery.directory.run(Reach::Offline, |accounts| due_leaves(state, accounts)).await?;
+        let mut live = leaves.iter().filter(|(index, _)| !due.contains_key(index));
+        Ok(!live.any(|(_, leaf)| {
+            leaf.client.as_ref().is_some_and(|member| {
+                !roster.excludes(&Device::with_key(member.clone(), &leaf.key))
+                    && witnesses.as_ref().is_none_or(|witnesses| witnesses.contains(member))
+            })
+        }))
     }
 
     async fn needs_leaf(

@@ -34,7 +34,8 @@ use super::{
 };
 use crate::{
     feature_level::{
-        MEMBERSHIP, PERMITTED_REMOVALS, REFUTED_INVITATIONS, RESYNCS_WHILE_OWED, SITES, STALE_PROPOSALS,
+        JOINS_WHILE_OWED, MEMBERSHIP, PERMITTED_REMOVALS, REFUTED_INVITATIONS, RESYNCS_WHILE_OWED, SITES,
+        STALE_PROPOSALS,
     },
     storage::error::StorageError,
 };
@@ -372,6 +373,10 @@ impl ForkView for ForkedGroup<'_, '_> {
 
     fn admits_resyncs(&self) -> Result<bool, StorageError> {
         Ok(self.view.batch.rules()? >= RESYNCS_WHILE_OWED)
+    }
+
+    fn admits_joins(&self) -> Result<bool, StorageError> {
+        Ok(self.view.batch.rules()? >= JOINS_WHILE_OWED)
     }
 
     /// Read from the GroupInfo, whose GroupContext a gateway has verified, so groups of older versions need no migration.

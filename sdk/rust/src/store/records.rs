@@ -75,8 +75,8 @@ pub struct GroupRecord {
     /// log has numbers again that this client has seen before.
     #[serde(default, skip_serializing_if = "is_zero")]
     number_offset: u64,
-    /// The log has messages of this client that it does not know: the state file was restored from a copy, and what it would encrypt
-    /// now nobody could read. Coming back helps.
+    /// This client has to resync. Either the log has messages of it that it does not know, because the state file was restored from a
+    /// copy, or its leaf is owed a removal and no member is left to replace it.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) outdated: bool,
     /// The newest entry that voided a commit, as far as this client has heard.
@@ -550,8 +550,11 @@ impl GroupRecord {
         match &self.status {
             Status::Stuck { seq, reason } => Some(Error::Stuck { seq: *seq, reason: reason.clone() }),
             Status::Active if self.outdated => {
-                let reason = "the state file is older than what this client has sent since".into();
-                Some(Error::Stuck { seq: self.seq, reason })
+                let reason = match self.fork.as_ref().is_some_and(|fork| !fork.owed.is_empty()) {
+                    true => "this client needs a new leaf, and no member is left to add it",
+                    false => "the state file is older than what this client has sent since",
+                };
+                Some(Error::Stuck { seq: self.seq, reason: reason.into() })
             }
             _ => None,
         }

@@ -17,6 +17,7 @@ mod invalid_commits;
 mod invitations;
 mod kinds;
 mod large_groups;
+mod last_members;
 mod machines;
 mod new_leaves;
 mod order;

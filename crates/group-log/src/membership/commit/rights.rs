@@ -69,7 +69,7 @@ impl Commit<'_> {
         }
         proposals.iter().try_for_each(|proposal| self.check_proposal(proposal))?;
         let author = &self.handshake.author;
-        if joins && !self.judge.is_participant(&author.person()) {
+        if joins && !self.judge.is_participant(&author.person()) && !self.is_awaited_join() {
             if self.roles().any(|roles| roles.role(author.as_bytes()) == Role::Banned) {
                 return Err(Denied::Banned.into());
             }

@@ -152,10 +152,15 @@ fn a_shard_with_older_nodes_decides_as_they_do() {
 }
 
 #[test]
-fn only_the_resync_of_a_member_who_stays_may_precede_an_owed_removal() {
-    let level = crate::feature_level::RESYNCS_WHILE_OWED;
+fn only_an_external_commit_may_precede_an_owed_removal() {
+    use crate::feature_level::{JOINS_WHILE_OWED, RESYNCS_WHILE_OWED};
+    let level = RESYNCS_WHILE_OWED;
     for case @ (level, author, removes, is_accepted) in [
-        (level, None, &[BOB][..], true),
+        (JOINS_WHILE_OWED, None, &[][..], true),
+        (JOINS_WHILE_OWED, None, &[BOB], true),
+        (JOINS_WHILE_OWED, Some(ANN), &[], false),
+        (JOINS_WHILE_OWED - 1, None, &[], false),
+        (level, None, &[BOB], true),
         (level - 1, None, &[BOB], false),
         (level, None, &[], false),
         (level, None, &[8], false),

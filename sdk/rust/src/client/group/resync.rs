@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 use concordat_proto::{
     convert::{LOST_JOIN, LOST_WITHDRAWN},
-    gateway::v1::{GetGroupInfoResponse, GetHeadRequest},
+    gateway::v1::{GetGroupInfoResponse, GetHeadRequest, ReadEntriesRequest},
     log::v1::{Head, OwnGroup, Reason},
 };
-use group_log::{ChainHash, GroupId, HashLengthError, StateId};
+use group_log::{ChainHash, Cursor, GroupId, GroupKind, HashLengthError, StateId};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
@@ -302,8 +302,25 @@ impl GroupDriver<'_> {
             state: StateId::from_slice(&head.state_id).map_err(broken)?,
             void_seq: head.void_seq,
             self_removes: answer.self_removes.into_iter().map(Into::into).collect(),
+            is_awaited: false,
         };
         Ok((newest, external))
+    }
+
+    /// Whether the gateway tells this client to join by itself, because a lost branch has added it.
+    async fn is_awaited(&self, at: &External) -> Result<bool, Error> {
+        let cursor = Some(Cursor::Canonical { seq: at.seq, chain: Some(at.chain) }.into());
+        let request = ReadEntriesRequest {
+            group_id: self.group.to_bytes(),
+            cursor,
+            max_entries: 1,
+            linearizable: false,
+        };
+        match self.transport().read_entries(request).await {
+            Err(error) if error.branch_lost() == Some(LOST_JOIN) => Ok(true),
+            Err(error) if error.is_temporary() => Err(error.into()),
+            _ => Ok(false),
+        }
     }
 
     /// Builds the external commit, which is pending from now on.
@@ -332,10 +349,13 @@ impl GroupDriver<'_> {
     pub(super) async fn join_from(
         &self,
         head: &Head,
-        external: External,
+        mut external: External,
         reason: ExternalJoinReason,
         inviter: Option<MemberId>,
     ) -> Result<(), Error> {
+        if external.kind == GroupKind::Demls && reason.check(&external.read()?.tree, self.me()).is_err() {
+            external.is_awaited = Box::pin(self.is_awaited(&external)).await?;
+        }
         let replaced = Box::pin(self.read_replaced_log(external.seq)).await?;
         let known = self.record().ok();
         let is_first_try = known.as_ref().is_none_or(|known| known.status != Status::Joining);

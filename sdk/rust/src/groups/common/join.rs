@@ -68,6 +68,8 @@ pub(crate) struct External {
     pub(crate) void_seq: u64,
     /// Proposals of members who wait to be gone.
     pub(crate) self_removes: Vec<Vec<u8>>,
+    /// The gateway's roster awaits this client, so it may join although the tree has no leaf of its own or of its person.
+    pub(crate) is_awaited: bool,
 }
 
 /// What an external commit starts from.

@@ -9,7 +9,7 @@ use super::work::BranchWork;
 use crate::{
     demls::DemlsGroup,
     error::Error,
-    groups::common::identity::client_id_of,
+    groups::common::{devices, identity::client_id_of},
     intents::Removals,
     model::MemberId,
     store::{OwedRemoval, Status},
@@ -71,6 +71,22 @@ impl BranchWork<'_> {
         }
         self.fork.owed = owed;
         Ok(())
+    }
+
+    /// Whether this client awaits a new leaf in place of an owed one, and no member is left who could give it one.
+    pub(super) fn has_to_replace_own_leaf(&self) -> Result<bool, Error> {
+        let head = self.record.state_id();
+        let is_at_head = self.record.status == Status::Active && self.fork.current() == Some(head);
+        let Some(log) = self.decided_roster().filter(|_| is_at_head && !self.fork.owed.is_empty()) else {
+            return Ok(false);
+        };
+        let is_owed = |leaf: LeafNodeIndex| self.fork.owed.iter().any(|owed| owed.leaf == leaf.u32());
+        self.look_at(&head, |mls| {
+            devices(mls).all(|(leaf, device)| match leaf == mls.own_leaf_index() {
+                true => is_owed(leaf) && !self.record.leaving && log.awaited().contains(&device),
+                false => is_owed(leaf) || log.excludes(&device),
+            })
+        })
     }
 
     /// The other devices of the people who are owed a removal.

@@ -71,7 +71,9 @@ impl<'a> Work<'a> {
         {
             return Err(Error::foreign_state());
         }
-        reason.check(&published.tree, me)?;
+        if !external.is_awaited {
+            reason.check(&published.tree, me)?;
+        }
         ::demls::public_keys::check_external_pub(&published.group_info)
             .map_err(|e| Error::mls("joining by an external commit", e))?;
         let (state, mut work) = if external.kind == GroupKind::Demls {

@@ -1,0 +1,93 @@
+//! A losing branch leaves no member in the log who could repair the group.
+//!
+//! Invariant: those whom the roster keeps get a working group without any app of the others, and the others read nothing in it.
+
+use std::time::Duration;
+
+use mls_client::{Status, app::Group};
+use tokio::time::sleep;
+
+use crate::{
+    branches::story::heal,
+    reinvitations::{ANN, BOB, DEE, SPARE, Story, shows},
+    support::{Member, impatient, simulate_with_a_site},
+    timeline_rules::say,
+    timelines::handles,
+};
+
+/// Dee removes all others but Bob, and leaves. A commit ashore makes the branch lose.
+async fn desert(story: &Story<'_>) {
+    let [ann, _, dee, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+    dee.remove(&["ann", "cid", "eve"]).await.unwrap();
+    dee.leave().await.unwrap();
+    ann.update().await.unwrap();
+}
+
+/// Only the apps of those who `stay` run after the partition.
+async fn assert_group_goes_on(story: &Story<'_>, stay: &[Member]) {
+    stay.iter().for_each(|member| member.transport.faults().has_accounts = true);
+    story.service.heal().await;
+    let running: Vec<_> = stay.iter().map(|member| member.start()).collect();
+    sleep(Duration::from_secs(120)).await;
+    let groups: Vec<Group> = handles(stay, &story.id);
+    say(&groups[0], "after").await;
+    for running in running {
+        running.stop().await;
+    }
+    heal(story.service, &story.id, stay).await;
+    let mut ids: Vec<_> = stay.iter().map(|member| member.id().as_bytes().to_vec()).collect();
+    ids.sort();
+    for (member, group) in stay.iter().zip(&groups) {
+        let view = member.group(&story.id).unwrap();
+        assert_eq!((view.status, &view.members, shows(group, "after")), (Status::Active, &ids, true));
+    }
+    story.finish(&[ANN, DEE]).await;
+    let others = handles(&story.members[..BOB], &story.id);
+    assert!(!shows(&others[ANN], "after") && !shows(&others[DEE], "after"));
+}
+
+#[test]
+fn invitees_join_by_themselves() {
+    simulate_with_a_site(async |service| {
+        let mut story = Story::with_two_devices(service, true).await;
+        let fay = service.open("fay", DEE, impatient());
+        fay.publish_key_packages().await.unwrap();
+        story.members.push(fay);
+        handles(&story.members, &story.id)[DEE].invite(&["bob", "fay"]).await.unwrap();
+        story.finish(&[BOB, SPARE, SPARE + 1]).await;
+        desert(&story).await;
+        assert_group_goes_on(&story, &story.members[BOB..]).await;
+    });
+}
+
+#[test]
+fn a_new_device_takes_the_place_of_its_owners_revoked_ones() {
+    simulate_with_a_site(async |service| {
+        let mut story = Story::with_two_devices(service, false).await;
+        let new = service.open("bob;device=new", DEE, impatient());
+        (new.transport.faults().knows_devices, new.transport.faults().has_accounts) = (true, true);
+        new.publish_key_packages().await.unwrap();
+        story.members.push(new);
+        story.run(DEE).await;
+        story.finish(&[SPARE + 1]).await;
+        for old in [BOB, SPARE] {
+            story.members[SPARE + 1].revoke_device(story.members[old].id()).await.unwrap();
+        }
+        story.finish(&[DEE]).await;
+        desert(&story).await;
+        assert_group_goes_on(&story, &story.members[SPARE + 1..]).await;
+    });
+}
+
+#[test]
+fn a_member_who_was_removed_and_invited_again_replaces_their_own_leaves() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let dee = &handles(&story.members, &story.id)[DEE];
+        dee.remove(&["bob"]).await.unwrap();
+        dee.invite(&["bob"]).await.unwrap();
+        story.finish(&[BOB, SPARE]).await;
+        desert(&story).await;
+        assert_group_goes_on(&story, &story.members[BOB..]).await;
+    });
+}
