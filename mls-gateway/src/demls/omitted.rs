@@ -1,9 +1,12 @@
 //! Writes the log at a site, where a node leaves out what the site has on its disk, and what is too large to send at once.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+};
 
 use concordat_proto::{convert, log::v1 as pb};
-use group_log::{EntryId, EntryKind, fork::BranchEntry};
+use group_log::{ClientId, EntryId, EntryKind, StateId, fork::BranchEntry, merge::AuthorDevice};
 
 use super::{group::Group, peers::named};
 use crate::{cluster::Resumable, directory::Directory, error::GatewayError, store::StoredEntry};
@@ -16,7 +19,14 @@ pub(super) async fn write(
     entries: Vec<pb::Entry>,
 ) -> Result<(), GatewayError> {
     let omitted = entries.iter().map(omitted_message).collect::<Result<Vec<_>, _>>()?;
-    let mut writer = Writer { group, line, directory, ready: Vec::new(), fetched: BTreeMap::new() };
+    let mut writer = Writer {
+        group,
+        line,
+        directory,
+        ready: Vec::new(),
+        fetched: BTreeMap::new(),
+        devices: BTreeMap::new(),
+    };
     'entries: for (index, mut entry) in entries.into_iter().enumerate() {
         if entry.seq <= group.log_seq()? {
             continue;
@@ -59,6 +69,8 @@ struct Writer<'a> {
     ready: Vec<StoredEntry>,
     /// The rest of the last page that was read. Only this form has what an entry changes about the membership.
     fetched: BTreeMap<EntryId, pb::BranchEntry>,
+    /// By the author and the state of a message.
+    devices: BTreeMap<(ClientId, StateId), AuthorDevice>,
 }
 
 impl Writer<'_> {
@@ -69,9 +81,18 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Not a handshake: the id does not cover its facts, and those in the log count.
-    fn own_message(&self, id: &EntryId) -> Result<Option<BranchEntry>, GatewayError> {
-        Ok(self.group.rows.queued(id)?.filter(|entry| entry.content.kind() == EntryKind::Application))
+    /// Neither a handshake nor a message of a retired device: the id does not cover their facts, and those in the log count. Another
+    /// gateway may have reported the message before its device was retired.
+    async fn own_message(&mut self, id: &EntryId) -> Result<Option<BranchEntry>, GatewayError> {
+        let queued = self.group.rows.queued(id)?;
+        let Some(own) = queued.filter(|entry| entry.content.kind() == EntryKind::Application) else {
+            return Ok(None);
+        };
+        let device = match self.devices.entry((own.author.clone(), own.parent)) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(new) => *new.insert(self.group.author_device(self.directory, &own).await?),
+        };
+        Ok((device == AuthorDevice::Unknown).then_some(own))
     }
 
     /// The entry with this id: from the disk, or from the node together with the next of the `upcoming` ones. `None` if the copy has
@@ -85,16 +106,13 @@ impl Writer<'_> {
         if let Some(entry) = self.fetched.remove(&id) {
             return Ok(Some(entry));
         }
-        if let Some(own) = self.own_message(&id)? {
-            // The queue lacks what the report has said about the author's device.
-            let author_device = self.group.author_device(self.directory, &own).await? as i32;
-            let facts = (author_device != 0).then(|| pb::CommitFacts { author_device, ..Default::default() });
-            return Ok(Some(pb::BranchEntry { facts, ..own.into() }));
+        if let Some(own) = self.own_message(&id).await? {
+            return Ok(Some(pb::BranchEntry { facts: None, ..own.into() }));
         }
         self.flush().await?;
         let mut lacking = Vec::new();
         for next in upcoming {
-            if next == id || self.own_message(&next)?.is_none() {
+            if next == id || self.own_message(&next).await?.is_none() {
                 lacking.push(next);
             }
         }

@@ -300,6 +300,10 @@ pub(crate) const REPAIR_ATTEMPTS: u8 = 16;
 /// Lost additions that one call asks a gateway about.
 pub(crate) const LISTED_LOST_ADDITIONS: usize = 256;
 
+/// How long a sign-out waits for the log to record this device's undecided entries. A collection of reports ends sooner.
+pub(crate) const SIGN_OUT_WAIT: Duration = Duration::from_secs(30);
+/// The pause between its reads.
+pub(crate) const SIGN_OUT_PAUSE: Duration = Duration::from_millis(500);
 /// How long a new device whose branch has lost waits for a Welcome before it joins by itself, which drops what it has not read there.
 pub(crate) const LOST_BRANCH_WAIT: Duration = Duration::from_secs(15);
 

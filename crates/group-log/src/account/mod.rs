@@ -6,6 +6,7 @@
 
 mod generations;
 mod offline;
+mod retirements;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +18,7 @@ use self::generations::Generations;
 pub use self::{
     generations::REPLACEMENT_GRACE_SECONDS,
     offline::{Conflict, Offline, OfflineChange},
+    retirements::SiteRetirements,
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},

@@ -164,31 +164,6 @@ impl Account {
         self.incarnation() > 0 && self.devices.is_empty()
     }
 
-    /// Returns the keys of the devices that a site's `changes` revoke or replace, and that were retired elsewhere before this report.
-    ///
-    /// A report may be repeated, also by the site's other gateway. The account's last revocation then has the time of the site's last one.
-    pub fn revoked_before(&self, person: &ClientId, changes: &[Offline], now: u64) -> Vec<Digest> {
-        let last = changes.iter().rfind(|of| matches!(of.change, OfflineChange::Revoke { .. }));
-        if last.zip(self.revocations.as_ref()).is_some_and(|(last, all)| last.at_ms / 1000 == all.at) {
-            return Vec::new();
-        }
-        let (mut account, mut preceded) = (self.clone(), Vec::new());
-        for offline in changes {
-            let listed = |client| account.key_of(client);
-            preceded.extend(match (&offline.change, &offline.by) {
-                (OfflineChange::Revoke { client, key }, _) => {
-                    Some(*key).filter(|key| listed(client) != Some(*key))
-                }
-                (OfflineChange::Register { replaces }, Some(by)) => {
-                    replaces.filter(|key| ![Some(*key), Some(by.key)].contains(&listed(&by.client)))
-                }
-                _ => None,
-            });
-            _ = account.apply_offline(person, offline, now);
-        }
-        preceded
-    }
-
     /// The key of the device that is listed under this name.
     pub fn key_of(&self, client: &ClientId) -> Option<Digest> {
         self.devices.iter().find(|device| device.client == *client).map(|device| device.key)

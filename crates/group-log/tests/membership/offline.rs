@@ -3,7 +3,7 @@
 
 use group_log::{
     ClientId,
-    account::{Account, Digest, Offline, OfflineChange, Presented},
+    account::{Account, Digest, Offline, OfflineChange, Presented, SiteRetirements},
 };
 
 use crate::world::{DEVICE_NAMES, device, id};
@@ -190,20 +190,25 @@ fn of_two_decisions_the_more_restrictive_holds() {
 fn a_site_learns_that_the_directory_has_revoked_a_device_first() {
     for_all_partitions(|site, directory, ashore, story| {
         let (phone, ann) = (&directory.devices[0], id("ann"));
-        let preceded = directory.account.revoked_before(&ann, &site.accepted, 100);
+        let mut retirements = SiteRetirements::default();
+        let preceded = retirements.record(&directory.account, &ann, &site.accepted, 100);
         if site.revoked.contains(phone) && directory.revoked.contains(phone) {
             assert!(preceded.contains(&phone.key), "{story}");
         }
-        if ashore.is_empty() {
-            let after = report(directory.account.clone(), &site.accepted);
-            assert!(preceded.is_empty(), "{story}");
-            let has_revoked = !site.revoked.is_empty();
-            assert!(
-                !has_revoked || after.revoked_before(&ann, &site.accepted, 101).is_empty(),
-                "repeated: {story}"
-            );
-        }
+        assert!(!ashore.is_empty() || preceded.is_empty(), "{story}");
+
+        let mut stored = SiteRetirements::decode(&retirements.encode()).unwrap();
+        let after = report(directory.account.clone(), &site.accepted);
+        assert_eq!(stored.record(&after, &ann, &site.accepted, 101), preceded, "repeated: {story}");
     });
+}
+
+#[test]
+fn version_1_of_the_retirements_is_read() {
+    let sample = [&[1, 1][..], &[7; 16], &[5]].concat();
+    let read = SiteRetirements::decode(&sample).unwrap();
+    assert!(!read.is_empty());
+    assert_eq!(read.encode(), sample);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use concordat_proto::{
 };
 use group_log::{
     ClientId,
-    account::{Account, Denied, Offline, Presented, Restriction, digest},
+    account::{Account, Denied, Digest, Offline, Presented, Restriction, SiteRetirements, digest},
     person::person_of,
 };
 
@@ -30,7 +30,7 @@ use super::{
     shard::Rows,
 };
 use crate::{
-    feature_level::{MEMBERSHIP, OFFLINE_CHANGES, PEOPLE},
+    feature_level::{MEMBERSHIP, OFFLINE_CHANGES, PEOPLE, SITE_RETIREMENTS},
     refusals::malformed,
     storage::{error::StorageError, limits::OFFLINE_CHANGES_PER_REPORT},
 };
@@ -128,7 +128,7 @@ pub(super) fn report(
         (Err(error), _) | (_, Err(error)) => return Ok(bad(&error)),
     };
     let (mut opened, mut uploads) = (Opened::load(batch, person.clone())?, Vec::new());
-    let revoked_before = opened.account.revoked_before(&person, &read, origin.at_ms / 1000);
+    let revoked_before = record_retirements(batch, &opened, &read, origin.at_ms / 1000)?;
     for (wire, offline) in changes.into_iter().zip(read) {
         let Ok(retired) = opened.account.apply_offline(&person, &offline, origin.at_ms / 1000) else {
             continue;
@@ -151,6 +151,27 @@ pub(super) fn report(
         key_packages::upload(batch, upload, origin)?;
     }
     Ok(outcome)
+}
+
+/// Returns the keys of the devices that were retired elsewhere before the site's report.
+fn record_retirements(
+    batch: &mut Batch<'_>,
+    Opened { person, account, .. }: &Opened,
+    report: &[Offline],
+    now: u64,
+) -> Result<Vec<Digest>, StorageError> {
+    if batch.rules()? < SITE_RETIREMENTS {
+        return Ok(Vec::new());
+    }
+    let key = RowKey::SiteRetirements { person: &digest(person.as_bytes()) };
+    let stored = batch.get(&key)?.map(|row| SiteRetirements::decode(&row)).transpose();
+    let mut retirements =
+        stored.map_err(|error| batch.rows.bad_row("retired devices", error))?.unwrap_or_default();
+    let preceded = retirements.record(account, person, report, now);
+    if !retirements.is_empty() {
+        batch.put(&key, retirements.encode());
+    }
+    Ok(preceded)
 }
 
 /// An operator revokes a device or erases a person.
@@ -226,6 +247,7 @@ impl Opened {
         let erased_ms = (is_level && self.is_erased).then_some(origin.at_ms);
         if erased_ms.is_some() {
             account_records::erase(batch, self.person.as_bytes())?;
+            batch.delete(&RowKey::SiteRetirements { person: &digest(self.person.as_bytes()) });
             batch.account_changed(self.person.as_bytes(), None);
         } else if is_level && (!self.departed.is_empty() || self.shown != shown(&self.account)) {
             batch.account_changed(self.person.as_bytes(), Some(origin.index));

@@ -181,6 +181,14 @@ pub(crate) fn newest_undecided(
     select_undecided(db, group, 0, max, "DESC")
 }
 
+/// Whether a gateway has accepted an entry of this client that the log does not have yet.
+pub(crate) fn has_own_undecided(db: &Connection, group: &GroupId) -> Result<bool, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT 1 FROM branch_entries INDEXED BY undecided_entries WHERE group_id = ?1 AND seq IS NULL AND arrival > 0 AND is_own",
+    )?;
+    Ok(query.exists([group.as_bytes()])?)
+}
+
 /// The undecided message or proposal that arrived last.
 pub(crate) fn newest_message(db: &Connection, group: &GroupId) -> Result<Option<EntryId>, StoreError> {
     let mut query = db.prepare_cached(

@@ -263,8 +263,6 @@ async fn retire_a_device_aboard(service: &Service, how: Retirement) -> Vec<Strin
     if how == Retirement::SignOutAfterRevocationAshore {
         members[2].move_to(0);
         members[2].revoke_device(members[3].id()).await.unwrap();
-        // The directory takes a sign-out in the same second for the revocation that it has stored.
-        sleep(Duration::from_secs(1)).await;
     }
     match how {
         Retirement::RevokedAboard => members[2].revoke_device(members[3].id()).await.unwrap(),
@@ -305,6 +303,34 @@ fn the_posts_of_a_device_that_another_one_revokes_aboard_do_not_count() {
 fn a_sign_out_aboard_does_not_undo_a_revocation_ashore() {
     let how = Retirement::SignOutAfterRevocationAshore;
     simulate_with_a_site(async |service| assert_eq!(retire_a_device_aboard(service, how).await, [""; 0]));
+}
+
+#[test]
+fn what_a_device_has_done_aboard_counts_if_it_signs_out_ashore() {
+    for loses in [false, true] {
+        simulate_with_a_site(async |service| {
+            let names = ["ann", "cid", "bob;device=phone", "bob;device=tablet", "eve"];
+            let (members, id) = story_with(service, &names, impatient()).await;
+            members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+            let [ann, _, phone, tablet, _] = &handles(&members, &id)[..] else { panic!() };
+            sleep(Duration::from_secs(10)).await;
+            cut(service, &[0, 0, 1]).await;
+            say(tablet, "report").await;
+            tablet.remove(&["eve"]).await.unwrap();
+            tablet.rename("renamed").await.unwrap();
+            if loses {
+                ann.update().await.unwrap();
+            }
+            members[3].move_to(0);
+            members[3].transport.faults().has_accounts = true;
+            members[3].sign_out().await.unwrap();
+            members[0].remove_gone(&id).await.unwrap();
+            heal(service, &id, &members[..3]).await;
+            assert_eq!([texts(ann), texts(phone)], [["report"]; 2]);
+            assert_eq!(members[0].group(&id).unwrap().members.len(), 3);
+            assert!(members[..3].iter().all(|member| member.shared_name(&id).unwrap().is_some()));
+        });
+    }
 }
 
 #[test]

@@ -29,7 +29,8 @@ pub(crate) fn row_kind(key: &[u8]) -> Result<RowKind, DecodeError> {
             | OPEN | GROUP_OF | GATEWAY | OWED | NOTED | UNSTABLE | RULES | ROSTER | TENURE | SEAT
             | INVITER | PREDECESSOR | CREATOR | CREATED | TOMBSTONE | ERASING | ACCOUNT | RESTRICTION
             | DEPARTURE | LAST_DEPARTURE | ERASURES | LEASE | STAMP | HELD_BANS | PARTY | REMOVAL_EPOCH
-            | PARTICIPANT | ACCOUNT_VERSION | ACCOUNT_RECORD | RECORD_USAGE | ERASED | CATALOGUE | SPARED),
+            | PARTICIPANT | ACCOUNT_VERSION | ACCOUNT_RECORD | RECORD_USAGE | ERASED | CATALOGUE | SPARED
+            | SITE_RETIREMENTS),
         ) => Ok(RowKind::Plain),
         Some(&got) => Err(DecodeError::Value { what: "row tag", got: got.into() }),
         None => Err(DecodeError::Short { what: "row tag", needed: 1, left: 0 }),

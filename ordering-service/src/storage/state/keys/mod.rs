@@ -220,6 +220,9 @@ pub(crate) enum RowKey<'a> {
     RecordUsage {
         person: &'a [u8; 16],
     },
+    SiteRetirements {
+        person: &'a [u8; 16],
+    },
     Erased {
         number: u64,
     },
@@ -301,6 +304,7 @@ impl RowKey<'_> {
             RowKey::AccountVersion { person } => key(ACCOUNT_VERSION).bytes(person),
             RowKey::AccountRecord { person, key: name } => key(ACCOUNT_RECORD).bytes(person).bytes(name),
             RowKey::RecordUsage { person } => key(RECORD_USAGE).bytes(person),
+            RowKey::SiteRetirements { person } => key(SITE_RETIREMENTS).bytes(person),
             RowKey::Erased { number } => key(ERASED).int(number),
         };
     }

@@ -66,6 +66,7 @@
 //! | 57 | gateway | the lease of a site |
 //! | 58 | number | when the account of this departed device was erased |
 //! | 59 | | the catalogue of cells |
+//! | 5a | person | the devices that sites have retired |
 
 pub(super) const POSITION: u8 = 0x01;
 pub(super) const BASE: u8 = 0x02;
@@ -131,3 +132,4 @@ pub(super) const RULES: u8 = 0x56;
 pub(super) const LEASE: u8 = 0x57;
 pub(super) const ERASED: u8 = 0x58;
 pub(super) const CATALOGUE: u8 = 0x59;
+pub(super) const SITE_RETIREMENTS: u8 = 0x5a;

@@ -12,7 +12,9 @@ use crate::{
     error::Error,
     groups::dimls::Records,
     intents::{Action, Goal},
+    limits::SIGN_OUT_WAIT,
     model::StoreError,
+    runtime::timeout,
     store::{account, groups, intents},
 };
 
@@ -46,7 +48,8 @@ impl Client {
 
     /// Signs this device out. The device is revoked, the members of its groups remove it, and all local
     /// groups and messages are deleted. Delete the state file afterwards. If the gateway is unreachable, the
-    /// request stays stored and nothing is deleted yet.
+    /// request stays stored and nothing is deleted yet. What this device has written at a disconnected
+    /// gateway is uploaded first.
     ///
     /// The user stays in their groups through their other devices. If they have none, they
     /// [lose](Client::lost_groups) each group whose members remove this device before a new one joins.
@@ -97,6 +100,20 @@ impl Account<'_> {
         match self.client.context(retries).driver(group).drive(Goal::NoRevoked).await {
             Err(Error::Call(error)) if (error.is_cut_off() || error.lacks_quorum()) && !tries_again => Ok(()),
             removed => removed,
+        }
+    }
+
+    /// Fails only if the gateway is unreachable. No group can prevent a sign-out, or delay it for long.
+    pub(super) async fn hand_over_undecided(&self) -> Result<(), Error> {
+        let groups = self.client.group_ids()?;
+        let hand_over = |group, retries| {
+            async move { self.client.context(retries).driver(group).hand_over_undecided().await }.boxed()
+        };
+        match timeout(SIGN_OUT_WAIT, self.change_each(&groups, REMOVALS_AT_ONCE, hand_over)).await {
+            Ok(Err(Error::Call(error))) if error.reason.is_none() && error.is_temporary() => {
+                Err(error.into())
+            }
+            _ => Ok(()),
         }
     }
 

@@ -170,6 +170,7 @@ impl Account<'_> {
                 self.with_store(|store| account::set_blocked(store.db(), &person.0, *is_blocked))?;
             }
             Action::Revoke(device) if device.0 == self.client_id().as_bytes() => {
+                Box::pin(self.hand_over_undecided()).await?;
                 match self
                     .transport()
                     .revoke_device(RevokeDeviceRequest { client_id: self.client_id().to_bytes() })

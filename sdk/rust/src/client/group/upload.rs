@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
 
 use concordat_proto::{
-    gateway::v1::{OfferBranchEntriesRequest, OfferBranchEntriesResponse, UploadBranchEntriesRequest},
+    gateway::v1::{Mode, OfferBranchEntriesRequest, OfferBranchEntriesResponse, UploadBranchEntriesRequest},
     log::v1 as pb,
 };
 use group_log::{EntryId, StateId};
@@ -16,8 +16,9 @@ use prost::Message;
 use super::GroupDriver;
 use crate::{
     error::Error,
-    limits::{BRANCH_IDS, UPLOAD_BRANCH_BYTES},
+    limits::{BRANCH_IDS, SIGN_OUT_PAUSE, UPLOAD_BRANCH_BYTES},
     model::CallError,
+    runtime::sleep,
     store::{
         Rank, Uploaded,
         branch_entries::{self, Undecided},
@@ -37,6 +38,23 @@ impl GroupDriver<'_> {
             is_whole => is_whole?,
         };
         self.state().may_lack_messages.store(!is_whole, Relaxed);
+        Ok(())
+    }
+
+    /// Gets this client's undecided entries into the log, as far as this gateway can. The gateway that has accepted them may report them
+    /// only after this device has signed out, and then takes it for a revoked one.
+    pub(crate) async fn hand_over_undecided(&self) -> Result<(), Error> {
+        let has_own = || self.with_store(|store| branch_entries::has_own_undecided(store.db(), self.group));
+        if !self.follows() || !has_own()? {
+            return Ok(());
+        }
+        self.refresh().await?;
+        while has_own()?
+            && !self.state().may_lack_messages.load(Relaxed)
+            && self.read_branches().await?.is_some_and(|mode| mode != Mode::Forked)
+        {
+            sleep(SIGN_OUT_PAUSE).await;
+        }
         Ok(())
     }
 
