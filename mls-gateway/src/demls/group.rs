@@ -28,6 +28,7 @@ use super::{
     states::{LookError, States},
 };
 use crate::{
+    directory::Directory,
     error::GatewayError,
     limits::{
         BRANCH_BYTES_PER_GROUP_MAX, LOG_ENTRIES_KEPT, LOG_ENTRIES_PER_TURN, LOG_ENTRIES_PRUNED_MIN,
@@ -102,6 +103,7 @@ pub struct Group {
     /// The lease that the gateway asks for, if it is a site.
     pub(super) away: Option<Duration>,
     pub(super) clock: SharedClock,
+    pub(super) directory: Option<Arc<Directory>>,
     /// What is known of neighbours, for as long as their links last.
     pub(super) peers: Mutex<BTreeMap<GatewayId, PeerState>>,
 }
@@ -279,6 +281,7 @@ impl Group {
             keeping,
             away,
             clock,
+            directory: None,
             peers: Mutex::default(),
         })
     }

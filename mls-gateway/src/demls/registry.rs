@@ -346,7 +346,8 @@ impl Registry {
 
     fn start_serving(&self, id: GroupId, rows: GroupRows, promise: Promise) -> Result<Served, StoreError> {
         let (clock, budget) = (Arc::clone(&self.clock), Arc::clone(&self.budget));
-        let group = Arc::new(Group::open(rows, id.clone(), promise, self.keeping, self.away, clock, budget)?);
+        let group = Group::open(rows, id.clone(), promise, self.keeping, self.away, clock, budget)?;
+        let group = Arc::new(Group { directory: self.directory.clone(), ..group });
         let (own, paths, status) =
             (|| Arc::clone(&group), || Arc::clone(&self.paths), || Arc::clone(&self.status));
         let (mut tasks, mut followed) = (Vec::new(), None);

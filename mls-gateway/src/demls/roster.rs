@@ -97,10 +97,16 @@ impl Group {
             return Ok(roster);
         }
         let Some(head) = self.head()? else { return Ok(None) };
-        let mut queue = Vec::new();
+        let (mut queue, site) = (Vec::new(), self.directory.as_ref().and_then(|directory| directory.copy()));
         for (id, entry) in core.backlog.handshakes.values().filter_map(|id| Some((*id, core.tree.get(id)?))) {
             let fork = self.position(core, entry.parent)?.map(|(fork, _)| fork);
-            queue.push((id, entry.clone(), fork.map_or(Ok(0), |fork| seq_of_state(&self.rows, fork))?));
+            let anchor = fork.map_or(Ok(0), |fork| seq_of_state(&self.rows, fork))?;
+            // The log may remove a device that was retired here before it has that device's decisions.
+            let author = match site.is_some_and(|site| site.has_retired(&entry.author)) {
+                true => AuthorDevice::RetiredAfterwards,
+                false => AuthorDevice::Unknown,
+            };
+            queue.push((id, entry.clone(), anchor, author));
         }
         let fold = self.with_states(move |states| {
             states.fold_log(&head)?;
@@ -222,18 +228,19 @@ impl States {
     fn fold_queue(
         &mut self,
         head: &StateId,
-        queue: &[(EntryId, BranchEntry, u64)],
+        queue: &[(EntryId, BranchEntry, u64, AuthorDevice)],
     ) -> Result<Option<Arc<Replica>>, StoreError> {
         let Some((seq, log)) = self.roster.log.as_ref().map(|log| (log.seq, Arc::clone(&log.replica))) else {
             return Ok(None);
         };
         let mut queued = BTreeMap::new();
-        for (id, entry, anchor) in queue {
+        for (id, entry, anchor, _) in queue {
             queued.insert(*id, self.branch_handshake(*id, entry, *anchor, (head, log.tree()))?);
         }
-        let handshakes =
-            queue.iter().filter_map(|(id, _, anchor)| Some((queued.get(id)?.as_ref()?, *anchor)));
-        let roster = if queue.is_empty() { log } else { Arc::new(log.with_queue(seq, handshakes, None)) };
+        let handshakes = queue
+            .iter()
+            .filter_map(|(id, _, anchor, author)| Some((queued.get(id)?.as_ref()?, *anchor, *author)));
+        let roster = if queue.is_empty() { log } else { Arc::new(log.with_reports(seq, handshakes, None)) };
         self.roster.queued = queued;
         Ok(Some(roster))
     }

@@ -150,10 +150,22 @@ impl Replica {
         queue: impl IntoIterator<Item = (&'a Handshake, u64)>,
         end: Option<&Tree>,
     ) -> Self {
+        let queue = queue.into_iter().map(|(handshake, anchor)| (handshake, anchor, AuthorDevice::Unknown));
+        self.with_reports(position, queue, end)
+    }
+
+    /// Like [`with_queue`](Replica::with_queue), with what the report of each handshake is expected to say about its author.
+    #[must_use]
+    pub fn with_reports<'a>(
+        &self,
+        position: u64,
+        queue: impl IntoIterator<Item = (&'a Handshake, u64, AuthorDevice)>,
+        end: Option<&Tree>,
+    ) -> Self {
         let mut next = self.clone();
         next.fold.position = position;
-        for (handshake, anchor) in queue {
-            next.decide(Write::QUEUED, anchor, handshake, Outcome::Lost(AuthorDevice::Unknown));
+        for (handshake, anchor, author) in queue {
+            next.decide(Write::QUEUED, anchor, handshake, Outcome::Lost(author));
         }
         if let Some(end) = end {
             next.fold.roster.follow(0, &self.tree, end);

@@ -162,6 +162,14 @@ impl SiteDirectory {
         find()
     }
 
+    /// Whether this site has retired the devices of that name before anybody else, as far as it knows now.
+    pub(crate) fn has_retired(&self, client: &ClientId) -> bool {
+        let state = self.state.lock();
+        state
+            .person(&client.person())
+            .is_some_and(|person| person.retired.is_voluntary(client, None).is_some())
+    }
+
     pub(super) fn is_usable(&self) -> bool {
         self.state.lock().is_usable
     }

@@ -246,6 +246,10 @@ impl<'h> Crew<'h> {
 
     async fn call(&mut self, author: DeviceId, change: Change) {
         let Some((app, group, place)) = self.member(author) else { return };
+        let stays = |other| {
+            self.shows_member(other)
+                && self.ledger.at(place).is(Register::Device(other), Value::Allowed) == Some(true)
+        };
         let answer = match change {
             Change::Invite(person) => answer(group.invite(&[self.person_id(person)])).await,
             Change::Remove(person) => answer(group.remove(&[self.person_id(person)])).await,
@@ -256,9 +260,7 @@ impl<'h> Crew<'h> {
             }
             Change::Rename(number) => answer(group.rename(&number.to_string())).await,
             // A person without a device is out of every group, which is another story.
-            Change::SignOut if self.cast.siblings(author).any(|other| self.shows_member(other)) => {
-                answer(app.sign_out()).await
-            }
+            Change::SignOut if self.cast.siblings(author).any(stays) => answer(app.sign_out()).await,
             Change::Revoke(other) if self.devices[other.0].place.is_some() => {
                 answer(app.revoke_client(&self.client_id(other))).await
             }

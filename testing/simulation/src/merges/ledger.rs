@@ -184,7 +184,7 @@ impl Ledger {
         self.cluster.maybe |= set;
     }
 
-    /// A name is a message, and is reported behind all changes. It is lost with a revoked device. After an eviction only its author can
+    /// A name is a message, and is reported behind all changes. It is lost with a revoked device or a ban. After an eviction only its author can
     /// deliver it, and needs the permission for that.
     pub(super) fn doubt_names(
         &mut self,
@@ -198,7 +198,8 @@ impl Ledger {
             let can_resend = since.permits(*author, *change) == Some(true) && is_running(*author);
             matches!(change, Change::Rename(_))
                 && ((was_evicted && !can_resend)
-                    || since.is(Register::Device(*author), Value::Revoked) != Some(false))
+                    || since.is(Register::Device(*author), Value::Revoked) != Some(false)
+                    || since.is(Register::Role(self.owners[author.0]), Value::Banned) != Some(false))
         };
         let lost: Vec<_> = self.among(unreported).filter(is_lost).map(|(index, _)| index).collect();
         lost.into_iter().for_each(|index| self.decisions[index].is_made = false);

@@ -146,9 +146,9 @@ impl GroupDriver<'_> {
             let has_roles = work.look(common::roles::of)?.is_some();
             draft.intent.update = completes && (repairs.roles || (has_roles && !draft.intent.add.is_empty()));
             let built = work.commit_draft(&draft, &self.committer(run))?;
-            let work = work.branching()?;
-            wanted.retain(|id| is_answered && built == Built::Settled && work.awaits(id));
-            work.give_up(&wanted, me);
+            if is_answered && built == Built::Settled {
+                work.branching()?.give_up(&wanted, me);
+            }
             Ok(Some(built))
         });
         let built = match built {

@@ -549,7 +549,7 @@ impl BranchWork<'_> {
         let nodes = &self.nodes;
         self.fork.forget_commits(|commit| nodes.contains_key(&commit.as_state()));
         self.fork.stable = position;
-        self.fold_stable(position);
+        self.fold_stable(position)?;
         self.conclude_forgotten_changes();
         if deleted > 0 {
             self.events.push(EventKind::StatesDeleted { position, deleted });

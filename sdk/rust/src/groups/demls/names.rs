@@ -100,7 +100,11 @@ impl BranchWork<'_> {
         before: Option<SharedName>,
         me: &ClientId,
     ) -> Result<(), Error> {
-        let Some((sender, name)) = self.take_provisional_name(&made.id) else { return Ok(()) };
+        let Some((sender, name)) = self.take_provisional_name(&made.id) else {
+            // It may have told the name to a new member, and its author may be unable to send it again.
+            self.owes_name |= recorded.is_late && self.awaits_right_to_name(me.as_bytes())?;
+            return Ok(());
+        };
         let sender = if sender.0.is_empty() { me.as_bytes() } else { &sender.0 };
         let head = self.record.state_id();
         let judgement = match self.roster(Some(head))? {

@@ -84,7 +84,7 @@ impl BranchWork<'_> {
     }
 
     /// Whether the log has decided that this device gets a leaf.
-    pub(crate) fn awaits(&self, id: &MemberId) -> bool {
+    pub(super) fn awaits(&self, id: &MemberId) -> bool {
         ClientId::try_from(id)
             .is_ok_and(|client| self.decided_roster().is_some_and(|log| log.awaits(&client)))
     }

@@ -59,10 +59,14 @@ impl BranchWork<'_> {
         if undecided.is_empty() && end.is_none() {
             return Ok(Some(Arc::clone(log)));
         }
-        let queue = undecided
-            .iter()
-            .map(|(handshake, anchor)| (handshake, self.anchor(&handshake.parent).max(*anchor)));
-        Ok(Some(Arc::new(log.with_queue(self.record.seq, queue, end.as_ref()))))
+        // Only the gateway knows whether a device that the log has removed was revoked, or has signed out at its site. Until then this
+        // client removes nobody because of that device: its invitations count, and its removals do not.
+        let queue = undecided.iter().map(|(handshake, anchor)| {
+            let author =
+                restriction(handshake).map_or(AuthorDevice::RetiredAfterwards, |_| AuthorDevice::Unknown);
+            (handshake, self.anchor(&handshake.parent).max(*anchor), author)
+        });
+        Ok(Some(Arc::new(log.with_reports(self.record.seq, queue, end.as_ref()))))
     }
 
     pub(super) fn undecided_handshakes(&self) -> impl Iterator<Item = &Handshake> {
@@ -285,21 +289,38 @@ impl BranchWork<'_> {
         Ok(())
     }
 
-    /// Folds a `Stable` mark, after the states before it are deleted. An evicted gateway may never report their handshakes.
-    pub(super) fn fold_stable(&mut self, position: u64) {
-        let Some(log) = self.decided_roster() else { return };
-        let has_lapsed = |handshake: &&Handshake| {
-            !self
-                .line(&handshake.parent)
-                .chain([handshake.entry.as_state()])
-                .any(|at| self.states.contains(&at))
-                && !handshake.acts().any(|act| log.tree().devices.iter().any(|device| act.removes(device)))
-        };
-        let lapsed: BTreeSet<_> = self.undecided_handshakes().filter(has_lapsed).map(|of| of.entry).collect();
-        if (!lapsed.is_empty() || log.roster().stored_registers() > MAX_OBSOLETE_REGISTERS)
-            && let Some(Merged { log, undecided }) = self.edit_roster()
+    /// Folds a `Stable` mark, after the states before it are deleted. An evicted gateway may never report their handshakes, so these lapse
+    /// unless a repair is still due for them.
+    pub(super) fn fold_stable(&mut self, position: u64) -> Result<(), Error> {
+        let Some(outlook) = self.outlook()? else { return Ok(()) };
+        let excluded =
+            Vec::from_iter(outlook.tree().devices.iter().filter(|device| outlook.excludes(device)));
+        self.lapse(|handshake| {
+            !handshake.acts().any(|act| excluded.iter().any(|device| act.removes(device)))
+                && handshake
+                    .added
+                    .iter()
+                    .all(|of| !outlook.awaited().contains(of) || outlook.tree().devices.contains(of))
+        });
+        if self.decided_roster().is_some_and(|log| log.roster().stored_registers() > MAX_OBSOLETE_REGISTERS)
+            && let Some(Merged { log, .. }) = self.edit_roster()
         {
             Arc::make_mut(log).forget(position);
+        }
+        Ok(())
+    }
+
+    /// Drops those of these undecided handshakes whose states are all deleted.
+    fn lapse(&mut self, is_meant: impl Fn(&Handshake) -> bool) {
+        let is_cut_off = |handshake: &&Handshake| {
+            let mut line = self.line(&handshake.parent).chain([handshake.entry.as_state()]);
+            !line.any(|at| self.states.contains(&at))
+        };
+        let lapsed = self.undecided_handshakes().filter(is_cut_off).filter(|of| is_meant(of));
+        let lapsed: BTreeSet<_> = lapsed.map(|of| of.entry).collect();
+        if !lapsed.is_empty()
+            && let Some(Merged { undecided, .. }) = self.edit_roster()
+        {
             let lapsed = undecided.extract_if(.., |(handshake, _)| lapsed.contains(&handshake.entry));
             let decisions = lapsed.filter(|(handshake, _)| handshake.acts().next().is_some());
             let ids: Vec<_> = decisions.map(|(handshake, _)| handshake.entry).collect();
@@ -307,12 +328,17 @@ impl BranchWork<'_> {
         }
     }
 
-    /// These devices cannot be added any more.
-    pub(crate) fn give_up(&mut self, gone: &[MemberId], me: &ClientId) {
+    /// The gateway does not let these devices be added.
+    pub(crate) fn give_up(&mut self, refused: &[MemberId], me: &ClientId) {
+        self.lapse(|handshake| {
+            handshake.acts().all(Act::allows)
+                && handshake.added.iter().any(|of| refused.contains(&of.client().into()))
+        });
+        let gone = Vec::from_iter(refused.iter().filter(|id| self.awaits(id)).cloned());
         if gone.is_empty() {
             return;
         }
-        self.note_not_added(gone, me);
+        self.note_not_added(&gone, me);
         if let Some(Merged { log, .. }) = self.edit_roster() {
             Arc::make_mut(log).give_up(|client| gone.contains(&client.into()));
         }

@@ -1,6 +1,6 @@
 //! What a member has signed about a handshake whose state this client does not hold: its statement, and a commit's GroupInfo.
 //!
-//! A key is trusted if its device has a leaf in the log, had one recently, or awaits one. A commit's GroupInfo names the keys of the devices that it adds, so
+//! A key is trusted if its device has a leaf in the log or in this client's state, had one recently, or awaits one. A commit's GroupInfo names the keys of the devices that it adds, so
 //! trust follows a branch from one commit to the next, even after its states are deleted.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use group_log::{
     ClientId, Content, EntryId, StateId,
     fork::BranchEntry,
     group_info,
-    merge::{Device, SignedStatement, Statement},
+    merge::{Device, Replica, SignedStatement, Statement},
 };
 use openmls::prelude::{
     MlsMessageBodyIn, MlsMessageIn, OpenMlsSignaturePublicKey, Verifiable, group_info::VerifiableGroupInfo,
@@ -52,11 +52,19 @@ impl BranchWork<'_> {
             (Vec::from_iter(keys), head.ciphersuite().signature_algorithm())
         })?;
         let Some((mut keys, scheme)) = head else { return Ok(None) };
+        if let Some(current) = self.fork.current().filter(|current| current != known) {
+            let seats = self.look_if_held(&current, |mls| seats(mls, author.as_bytes()))?;
+            keys.extend(seats.into_iter().flatten().map(|seat| seat.signature_key));
+        }
         // The fold decides whether a removed device had the right. It may only have signed out.
         let former = self.record.former_members.iter().filter(|of| of.key.member == author.as_bytes());
         keys.extend(former.map(|of| of.key.signature_key.clone()));
         let device = |key: &[u8]| Device::with_key(author.clone(), key);
-        if let Some(log) = self.decided_roster().filter(|log| log.awaits(author)) {
+        let is_awaited_in = |roster: &&Replica| roster.awaits(author);
+        let outlook = if keys.is_empty() { self.outlook()? } else { None };
+        if let Some(log) =
+            self.decided_roster().filter(is_awaited_in).or(outlook.as_deref().filter(is_awaited_in))
+        {
             let group_info = group_info_of(entry);
             let added =
                 self.fork.additions.iter().map(|of| (&of.invitee.member[..], &of.invitee.signature_key[..]));

@@ -80,7 +80,7 @@ impl BranchWork<'_> {
             let is_in_doubt = outlook.is_undecided(&act) || self.fork.seen().next().is_some();
             let is_needed = !outlook.holds(&act) || (is_in_doubt && !stated.contains(&act));
             match outlook.roster().check_authority(&author, &act) {
-                Err(refusal) if !changes_tree && !outlook.holds(&act) => return Err(roles::refused(refusal)),
+                Err(refusal) if !changes_tree && is_needed => return Err(roles::refused(refusal)),
                 permitted if changes_tree || (is_needed && permitted.is_ok()) => _ = acts.insert(act),
                 _ => {}
             }
