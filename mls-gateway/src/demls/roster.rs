@@ -261,9 +261,9 @@ impl States {
             Content::Commit(commit) => &commit.message,
             Content::Proposal { message } if is_leave(message) => {
                 return Ok(match self.tree(&entry.parent)? {
-                    Some(tree) => {
-                        tree.device_of(author).map(|own| Handshake::leave(place, own.clone(), &tree))
-                    }
+                    Some(tree) => tree
+                        .device_of(author)
+                        .map(|own| Handshake::leave(place, own.clone(), &tree).with_seen_of(message)),
                     None => head.device_of(author).zip(SignedStatement::of(message)).map(|(own, signed)| {
                         Handshake::stated_leave(id, entry.parent, own.clone(), signed.statement)
                     }),

@@ -99,6 +99,17 @@ impl Handshake {
         Handshake::stated_leave(entry, parent, author, statement)
     }
 
+    /// Adds the decisions that the author of the verified proposal `message` states to have seen.
+    #[must_use]
+    pub fn with_seen_of(mut self, message: &[u8]) -> Self {
+        if let (Purpose::Decision { statement, .. }, Some(signed)) =
+            (&mut self.purpose, SignedStatement::of(message))
+        {
+            statement.seen.queued.extend(signed.statement.seen.queued);
+        }
+        self
+    }
+
     /// A proposal of which only the statement is known. It can only take out its author.
     pub fn stated_leave(entry: EntryId, parent: StateId, author: Device, mut statement: Statement) -> Self {
         statement.acts.retain(|act| act.removes(&author) && !matches!(act, Act::Ban(_)));

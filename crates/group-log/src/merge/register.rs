@@ -87,9 +87,9 @@ impl Value {
         self.writes.iter().map(|write| write.seq).fold(self.decided, u64::max)
     }
 
-    /// Returns the entries whose writes may not hold, because the last decision was too old to be judged.
-    pub(super) fn doubtful_writes(&self) -> impl Iterator<Item = EntryId> {
-        self.writes.iter().filter_map(|write| write.entry).filter(|_| self.decided == 0)
+    /// Returns whether a decision's write may not hold, because the last decision was too old to be judged.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.decided == 0 && self.writes.iter().any(|write| write.entry.is_some())
     }
 
     /// Applies a write, and returns the entries whose permissive writes are overridden. That may be the new one.

@@ -175,7 +175,7 @@ impl Roster {
                 }
                 let overridden =
                     |entry| Notice::Overridden { entry: Some(entry), act: register.allowing_act() };
-                notices.extend(value.doubtful_writes().map(overridden));
+                notices.extend(value.writes.iter().filter_map(|write| write.entry).map(overridden));
                 self.replace(register, position, act.allows());
             }
         }
@@ -191,7 +191,7 @@ impl Roster {
     /// Returns the acts of a commit that depend on nothing which was decided after `position`.
     fn acts_to_follow(&self, position: u64, before: &Tree, after: &Tree) -> Vec<Act> {
         let is_current = |register: &Register| self.value(register).decided <= position;
-        let is_in_doubt = |act: &Act| self.value(&act.main_register()).doubtful_writes().next().is_some();
+        let is_in_doubt = |act: &Act| self.value(&act.main_register()).is_in_doubt();
         let is_followed = |act: &Act| act.registers().iter().all(is_current) || is_in_doubt(act);
         let (mut acts, stale): (Vec<_>, Vec<_>) = before.acts_to(after).into_iter().partition(is_followed);
         let is_undisputed =

@@ -10,7 +10,11 @@ use concordat_proto::{
     gateway::v1::{Mode, OfferBranchEntriesRequest, OfferBranchEntriesResponse, UploadBranchEntriesRequest},
     log::v1 as pb,
 };
-use group_log::{EntryId, StateId};
+use group_log::{
+    Content, EntryId, StateId,
+    fork::BranchEntry,
+    merge::{Act, SignedStatement},
+};
 use prost::Message;
 
 use super::GroupDriver;
@@ -187,13 +191,26 @@ impl GroupDriver<'_> {
         if entries.is_empty() || upload(entries.clone()).await? {
             return Ok(true);
         }
-        // An entry that the gateway cannot place must not block the others.
-        let mut is_whole = entries.len() > 1;
-        if is_whole {
-            for entry in entries {
-                is_whole &= upload(vec![entry]).await?;
+        if entries.len() == 1 {
+            return Ok(false);
+        }
+        // An entry that the gateway cannot place must not block the others. Only a decision that replaces it waits, because it would be
+        // overridden if it reached the log first.
+        let mut lacking = BTreeSet::new();
+        for entry in entries {
+            let read = BranchEntry::try_from(entry.clone()).ok();
+            if read.as_ref().is_some_and(|of| replaces_any(of, &lacking)) || !upload(vec![entry]).await? {
+                lacking.insert(read.map(|of| of.id()));
             }
         }
-        Ok(is_whole)
+        Ok(lacking.is_empty())
     }
+}
+
+fn replaces_any(entry: &BranchEntry, earlier: &BTreeSet<Option<EntryId>>) -> bool {
+    let Content::Commit(commit) = &entry.content else { return false };
+    SignedStatement::of(&commit.message).is_some_and(|SignedStatement { statement, .. }| {
+        statement.acts.iter().any(Act::allows)
+            && statement.seen.queued.iter().any(|id| earlier.contains(&Some(*id)))
+    })
 }

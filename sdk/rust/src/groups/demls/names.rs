@@ -22,6 +22,11 @@ fn permits_name(roster: &Replica, sender: &[u8]) -> bool {
         && may_name(roster.roster().roles(), sender)
 }
 
+fn permits_owner(roster: &Replica, sender: &[u8]) -> bool {
+    Person::named(sender).is_some_and(|person| roster.holds(&Act::Invite(person)))
+        && may_name(roster.roster().roles(), sender)
+}
+
 impl BranchWork<'_> {
     /// Reads another member's name. `roles` are those of the state that it was given in.
     pub(super) fn hear_name(
@@ -71,12 +76,19 @@ impl BranchWork<'_> {
         message: &[u8],
         fold: impl FnOnce(&mut Self) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let is_permitted =
-            |work: &Self, sender: &[u8]| work.decided_roster().is_some_and(|log| permits_name(log, sender));
+        // The name of a device that has signed out depends on its owner's permission.
+        let permissions = |work: &Self, sender: &[u8]| {
+            work.decided_roster()
+                .map_or([false; 2], |log| [permits_name(log, sender), permits_owner(log, sender)])
+        };
         let lists = Backlogs::of(message);
-        let permitted: Vec<_> = lists.iter().filter(|(sender, _)| is_permitted(self, sender)).collect();
+        let before: Vec<_> =
+            lists.iter().map(|(sender, ids)| (permissions(self, sender), sender, ids)).collect();
         fold(self)?;
-        for (_, ids) in permitted.into_iter().filter(|(sender, _)| !is_permitted(self, sender)) {
+        let is_taken = |had: [bool; 2], sender| {
+            had.into_iter().zip(permissions(self, sender)).any(|(had, has)| had && !has)
+        };
+        for (.., ids) in before.into_iter().filter(|(had, sender, _)| is_taken(*had, sender)) {
             backlogs::add_names(self.db, &self.group, seq, ids)?;
         }
         Ok(())

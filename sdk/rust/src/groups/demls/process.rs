@@ -287,7 +287,7 @@ impl BranchWork<'_> {
                     let leaving = leaving_clients(parent.mls());
                     parent.accept_proposal(*proposal)?;
                     for leaver in leaving_clients(parent.mls()).iter().filter(|id| !leaving.contains(id)) {
-                        self.note_leave(made.id, made.parent, leaver, &tree_of(parent.mls()));
+                        self.note_leave(made.id, made.parent, (leaver, message), &tree_of(parent.mls()));
                     }
                     self.store_again(made.parent, parent)?;
                 }

@@ -176,9 +176,16 @@ impl BranchWork<'_> {
     }
 
     /// A member has proposed to leave the state `parent`.
-    pub(super) fn note_leave(&mut self, id: EntryId, parent: StateId, leaver: &[u8], tree: &Tree) {
+    pub(super) fn note_leave(
+        &mut self,
+        id: EntryId,
+        parent: StateId,
+        (leaver, message): (&[u8], &[u8]),
+        tree: &Tree,
+    ) {
         if let Some(device) = tree.devices.iter().find(|device| device.client().as_bytes() == leaver) {
-            self.queue_handshake(Handshake::leave((id, parent, self.anchor(&parent)), device.clone(), tree));
+            let leave = Handshake::leave((id, parent, self.anchor(&parent)), device.clone(), tree);
+            self.queue_handshake(leave.with_seen_of(message));
         }
     }
 

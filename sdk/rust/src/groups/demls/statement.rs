@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use group_log::{
-    ClientId, StateId,
+    ClientId, EntryId, StateId,
     flags::Flags,
     merge::{Act, Author, Device, Person, Purpose, Replica, Seen, SignedStatement, Statement, Tree},
     roles::{Right, Rights, Role},
@@ -147,7 +147,7 @@ impl BranchWork<'_> {
         self.sign(statement, &lists, parent, me)
     }
 
-    /// The `authenticated_data` of a proposal to leave the state `parent`. Only members that no longer hold that state need its statement.
+    /// The `authenticated_data` of a proposal to leave the state `parent`. Only members that no longer hold that state need its acts.
     pub(super) fn authenticated_data_to_leave(
         &self,
         (parent, mls): (StateId, &MlsGroup),
@@ -155,7 +155,9 @@ impl BranchWork<'_> {
     ) -> Result<Vec<u8>, Error> {
         let tree = tree_of(mls);
         let acts = tree.device_of(me.client_id()).map(|own| tree.departure_of(own)).into_iter().collect();
-        let seen = Seen { position: self.anchor(&parent), queued: BTreeSet::new() };
+        // A Welcome ends an earlier request to leave, so even a repeated proposal knows of the last one.
+        let queued = self.fork.welcome.iter().map(|welcome| EntryId(welcome.state)).collect();
+        let seen = Seen { position: self.anchor(&parent), queued };
         self.sign(Statement { acts, seen }, &self.backlog_to_leave(me.client_id())?, parent, me)
     }
 

@@ -12,7 +12,7 @@ use super::work::BranchWork;
 use crate::{
     error::Error,
     groups::common::roles,
-    intents::{Action, StoredIntent, Target},
+    intents::{Action, Origin, State, StoredIntent, Target},
     model::{Committed, MemberId, RoleChange},
     store::{Notice, OutboxItem, timeline},
 };
@@ -57,14 +57,14 @@ impl BranchWork<'_> {
         let Some(log) = self.decided_roster() else { return };
         let state = handshake.entry.as_state();
         let is_here = |row: &StoredIntent| row.provisional_in() == Some(state);
-        if notices
-            .iter()
-            .any(|notice| matches!(notice, merge::Notice::Refused { reason: Refusal::TooOld, .. }))
-        {
+        let is_too_old =
+            notices.iter().any(|of| matches!(of, merge::Notice::Refused { reason: Refusal::TooOld, .. }));
+        if is_too_old || (notices.is_empty() && !self.follows_roster()) {
+            self.await_own_invitations(handshake, me);
             // This client has joined since, so others carry it out. Deciding a removal again would override an invitation that has followed
             // it, and is the lesser evil only where no gateway enforces the removal.
             let is_removal = |row: &StoredIntent| is_here(row) && row.action.removes().is_some();
-            return match self.record.has_unverified_leaves() {
+            return match is_too_old && self.record.has_unverified_leaves() {
                 true => self.intents.repeat(is_removal),
                 false => {
                     let removals = self.intents.keys(is_removal);
@@ -109,6 +109,28 @@ impl BranchWork<'_> {
         self.notices.extend(withdrawn.into_iter().map(|member| Notice::InvitationWithdrawn { member }));
     }
 
+    /// A client that is a member only on a branch cannot read the log's commits, so its roster lacks their decisions.
+    fn follows_roster(&self) -> bool {
+        self.states.contains(&self.record.state_id())
+    }
+
+    /// If the roster cannot judge an own invitation, its result is checked once the entry is stable. The removal of one of the invitee's
+    /// leaves may have ended its intent already.
+    fn await_own_invitations(&mut self, handshake: &Handshake, me: &ClientId) {
+        let state = handshake.entry.as_state();
+        let is_own = matches!(&handshake.purpose, Purpose::Decision { author, .. } if author.client() == me);
+        let is_kept = !self.intents.keys(|row| row.provisional_in() == Some(state)).is_empty();
+        let Some(log) = self.decided_roster().filter(|_| is_own && !is_kept) else { return };
+        let open = handshake.acts().filter(|act| matches!(act, Act::Invite(_)));
+        let actions = Vec::from_iter(open.map(|act| action_of(act, log)));
+        if !actions.is_empty() {
+            let id = self.next_call();
+            self.intents.push(id, Origin::User, false, actions);
+            let keys = self.intents.keys(|row| row.id == id);
+            self.intents.set_state(&keys, State::Provisional(state.0));
+        }
+    }
+
     /// A proposal to leave expires with its state. It is not repeated while a gateway has it behind other decisions of this client, which
     /// would be refused if the repetition reached the log first.
     pub(super) fn repeat_leave(&mut self) -> Result<(), Error> {
@@ -135,7 +157,10 @@ impl BranchWork<'_> {
     pub(super) fn conclude_forgotten_changes(&mut self) {
         let states = self.intents.rows().iter().filter_map(StoredIntent::provisional_in);
         let forgotten: BTreeSet<StateId> = states.filter(|state| !self.nodes.contains_key(state)).collect();
-        let Some(log) = self.decided_roster().filter(|_| !forgotten.is_empty()) else { return };
+        let Some(log) = self.decided_roster().filter(|_| !forgotten.is_empty() && self.follows_roster())
+        else {
+            return;
+        };
         let is_forgotten =
             |row: &StoredIntent| row.provisional_in().is_some_and(|state| forgotten.contains(&state));
         let lost = self.intents.keys(|row| is_forgotten(row) && !is_in_force(&row.action, log));
