@@ -298,9 +298,7 @@ fn a_replica_that_started_later_reports_an_override_when_its_repair_arrives() {
             purpose: Purpose::Repair { position },
             ..Handshake::link(EntryId([3; 32]), StateId([1; 32]))
         };
-        assert_eq!(
-            log.record(13, 11, &repair, Outcome::Won(&without)).contains(&overridden),
-            has_removal || is_too_old
-        );
+        // A member may not read a lost removal from before it joined, so the repair is all that it learns.
+        assert!(log.record(13, 11, &repair, Outcome::Won(&without)).contains(&overridden));
     }
 }
