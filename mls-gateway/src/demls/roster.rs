@@ -263,7 +263,7 @@ impl States {
                 return Ok(match self.tree(&entry.parent)? {
                     Some(tree) => tree
                         .device_of(author)
-                        .map(|own| Handshake::leave(place, own.clone(), &tree).with_seen_of(message)),
+                        .map(|own| Handshake::leave(place, own.clone(), &tree).with_statement_of(message)),
                     None => head.device_of(author).zip(SignedStatement::of(message)).map(|(own, signed)| {
                         Handshake::stated_leave(id, entry.parent, own.clone(), signed.statement)
                     }),

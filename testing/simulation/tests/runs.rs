@@ -48,13 +48,21 @@ fn the_fixed_histories_of_members_and_roles_keep_every_invariant() {
         1, 9, 11, 13, 15, 19, 41, 45, 99, 104, 127, 129, 150, 199, 206, 215, 226, 230, 246, 247, 292, 323,
         333,
     ];
+    early.into_iter().for_each(merges);
+}
+
+#[test]
+fn the_rare_histories_of_members_and_roles_keep_every_invariant() {
     let rare = [
         1046, 1081, 2035, 2044, 2091, 2112, 2124, 2144, 2171, 2198, 2230, 2303, 2357, 2368, 2391, 2409, 2424,
-        2677,
+        2529, 2677, 2749, 2796, 2825, 2911, 3006, 3010, 3058, 3198, 3218, 3246, 3247, 3276, 3308, 3345, 3366,
+        3396,
     ];
-    for seed in early.into_iter().chain(rare) {
-        keeps_every_invariant(&["--merges", "--seed", &seed.to_string()]);
-    }
+    rare.into_iter().for_each(merges);
+}
+
+fn merges(seed: u64) {
+    keeps_every_invariant(&["--merges", "--seed", &seed.to_string()]);
 }
 
 #[test]

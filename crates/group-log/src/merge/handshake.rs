@@ -99,12 +99,16 @@ impl Handshake {
         Handshake::stated_leave(entry, parent, author, statement)
     }
 
-    /// Adds the decisions that the author of the verified proposal `message` states to have seen.
+    /// Adds what the author of the verified proposal `message` states: that its owner leaves with all devices, and what it has seen.
     #[must_use]
-    pub fn with_seen_of(mut self, message: &[u8]) -> Self {
-        if let (Purpose::Decision { statement, .. }, Some(signed)) =
+    pub fn with_statement_of(mut self, message: &[u8]) -> Self {
+        if let (Purpose::Decision { author, statement, .. }, Some(signed)) =
             (&mut self.purpose, SignedStatement::of(message))
         {
+            let leave = Act::Remove(author.person().clone());
+            if signed.statement.acts.contains(&leave) {
+                statement.acts = [leave].into();
+            }
             statement.seen.queued.extend(signed.statement.seen.queued);
         }
         self

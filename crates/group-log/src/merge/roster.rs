@@ -145,6 +145,7 @@ impl Roster {
                         .filter(|write| write.is_in(seen))
                         .for_each(|write| write.entry = None);
                 }
+                (false, true) if value.writes.iter().all(|write| write.is_in(seen)) => {}
                 _ => continue,
             }
             value.decided = 0;
@@ -175,7 +176,14 @@ impl Roster {
                 }
                 let overridden =
                     |entry| Notice::Overridden { entry: Some(entry), act: register.allowing_act() };
-                notices.extend(value.writes.iter().filter_map(|write| write.entry).map(overridden));
+                notices.extend(
+                    value
+                        .writes
+                        .iter()
+                        .filter_map(|write| write.entry)
+                        .filter(|_| value.allows)
+                        .map(overridden),
+                );
                 self.replace(register, position, act.allows());
             }
         }

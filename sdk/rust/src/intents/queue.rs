@@ -8,7 +8,7 @@ use super::{Action, Cause, Departed, Key, Origin, Removal, State, StoredIntent, 
 use crate::{
     error::Error,
     limits::MAX_INTENT_MEMBERS,
-    model::{Committed, RoleChange},
+    model::{Committed, MemberId, RoleChange},
 };
 
 /// The intents of one group, or of the account, ordered by their keys.
@@ -56,6 +56,15 @@ impl Queue {
 
     pub(crate) fn has(&self, action: &Action) -> bool {
         self.rows.iter().any(|row| row.action == *action)
+    }
+
+    /// Whether a request to leave has asked for the removal of one of these devices.
+    pub(crate) fn removes_devices_to_leave(&self, devices: &[&MemberId]) -> bool {
+        let leave = self.rows.iter().find(|row| row.action == Action::Leave).map(|row| row.id);
+        self.open().any(|row| {
+            Some(row.id) == leave
+                && matches!(&row.action, Action::Remove(target) if devices.contains(&target.id()))
+        })
     }
 
     pub(crate) fn attend(&mut self, calls: impl IntoIterator<Item = u64>) {

@@ -182,7 +182,9 @@ impl<'h> Crew<'h> {
                     EventKind::Conflict { member, .. } => device.failures.push(member.clone()),
                     // Somebody who has left sees the new invitation.
                     EventKind::Joined => device.was_told_to_leave |= device.has_left,
-                    EventKind::Left { .. } => device.was_told_to_leave = true,
+                    EventKind::Left { .. } => {
+                        (device.was_told_to_leave, device.out_after_posts) = (true, self.posts.len())
+                    }
                     _ => {}
                 }
                 has_news |= !matches!(event.kind, EventKind::Problem { .. } | EventKind::Quorum { .. });

@@ -263,3 +263,26 @@ fn a_welcome_is_kept_until_the_member_can_read_the_removal_before_it() {
         story.assert_bob_is_back().await;
     });
 }
+
+#[test]
+fn a_long_chain_of_invitations_outlasts_its_branch_without_any_inviter() {
+    simulate_with_a_site(async |service| {
+        let (mut members, id) = story_with(service, &["ann", "cid", "dee"], impatient()).await;
+        for number in 0..12 {
+            members.push(service.open(&format!("guest{number}"), DEE, impatient()));
+            members.last().unwrap().publish_key_packages().await.unwrap();
+        }
+        let story = Story { service, members, id };
+        // The site copies the accounts of its residents.
+        sleep(Duration::from_secs(10)).await;
+        story.cut().await;
+        for guest in DEE + 1..story.members.len() {
+            story.members[guest - 1].invite(&story.id, &[story.members[guest].id().clone()]).await.unwrap();
+            story.finish(&[guest]).await;
+        }
+        story.members[ANN].update(&story.id).await.unwrap();
+        story.reconnect().await;
+        story.run(CID).await;
+        assert!((0..story.members.len()).all(|member| story.has(CID, member)));
+    });
+}

@@ -302,3 +302,23 @@ fn a_replica_that_started_later_reports_an_override_when_its_repair_arrives() {
         assert!(log.record(13, 11, &repair, Outcome::Won(&without)).contains(&overridden));
     }
 }
+
+#[test]
+fn a_replica_that_started_later_follows_a_winning_invitation_that_has_seen_the_removal() {
+    let tree =
+        |names: &[&str]| Tree { devices: names.iter().map(|name| device(name)).collect(), roles: None };
+    let (without, with) = (tree(&["ann", "dee"]), tree(&["ann", "dee", "eve"]));
+    let eve = device("eve").person().clone();
+    let stated = |id, act, position, queued| {
+        let statement = Statement { acts: [act].into(), seen: Seen { position, queued } };
+        Handshake::stated(EntryId([id; 32]), StateId([0; 32]), device("ann"), statement)
+    };
+    for has_seen in [false, true] {
+        let mut log = Replica::new(10, with.clone());
+        log.record(11, 10, &stated(1, Act::Remove(eve.clone()), 10, BTreeSet::new()), Outcome::Won(&without));
+        let queued = has_seen.then_some(EntryId([1; 32])).into_iter().collect();
+        let notices = log.record(12, 2, &stated(2, Act::Invite(eve.clone()), 2, queued), Outcome::Won(&with));
+        assert_eq!(log.excludes(&device("eve")), !has_seen);
+        assert!(notices.iter().all(|notice| !matches!(notice, Notice::Overridden { .. })));
+    }
+}

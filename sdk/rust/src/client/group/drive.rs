@@ -270,7 +270,11 @@ impl GroupDriver<'_> {
             }
             _ => (Removals::None, (Removals::None, false), false),
         };
-        let asks = !record.leaving && !run.is_revocation_unanswered;
+        let has_left = match work {
+            Work::Branching(work) if !record.leaving => work.has_decided_to_leave(self.client_id())?,
+            _ => record.leaving,
+        };
+        let asks = !has_left && !run.is_revocation_unanswered;
         Ok(Situation {
             standing,
             log: if self.is_unchecked() { Log::Stale } else { run.log },

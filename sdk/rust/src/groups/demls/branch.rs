@@ -50,8 +50,10 @@ pub(crate) fn learn(
     let known = work.node(&id)?;
     // An own commit that is pending is known, and its acceptance is new.
     if let Some(node) = known.as_ref().filter(|node| node.processed) {
-        if node.parent == NOWHERE && node.is_commit {
-            // Known from a Welcome, which does not say where its state comes from.
+        let is_welcome =
+            work.fork.welcome.is_some_and(|welcome| welcome.state == id.0) && node.verdict.is_none();
+        if node.is_commit && (node.parent == NOWHERE || is_welcome) {
+            // Known from a Welcome, which has neither the commit nor its parent.
             work.put_node(KnownEntry { parent: entry.parent, ..node.clone() })?;
             work.keep_body(&id, encoded)?;
             work.note_accepted_commit(id, entry)?;

@@ -185,7 +185,7 @@ impl BranchWork<'_> {
     ) {
         if let Some(device) = tree.devices.iter().find(|device| device.client().as_bytes() == leaver) {
             let leave = Handshake::leave((id, parent, self.anchor(&parent)), device.clone(), tree);
-            self.queue_handshake(leave.with_seen_of(message));
+            self.queue_handshake(leave.with_statement_of(message));
         }
     }
 

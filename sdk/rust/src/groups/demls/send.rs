@@ -27,7 +27,7 @@ pub(crate) fn encrypt(
     let Some(index) = work.outbox.iter().position(|item| item.id == id) else { return Ok(()) };
     opened.set_authenticated_data(match work.outbox[index].kind {
         OutboxKind::Message => work.outbox[index].authenticated_data(),
-        OutboxKind::Leave => work.authenticated_data_to_leave((current, opened.mls()), me)?,
+        OutboxKind::Leave => work.authenticated_data_to_leave(current, me)?,
     })?;
     let item = &mut work.base.outbox[index];
     let message = match item.kind {

@@ -61,6 +61,12 @@ impl BranchWork<'_> {
         let tree = self.look(tree_of)?;
         let known = tree.devices.iter().chain(outlook.awaited()).collect();
         let mut wanted = removals(&remove, &known);
+        // Leaving is one decision. Otherwise its first part, the removal of the other devices, could count without the rest.
+        if self.intents.removes_devices_to_leave(&remove) {
+            let own = Person::of(me);
+            wanted.retain(|act| !matches!(act, Act::Exclude(device) if *device.person() == own));
+            wanted.push(Act::Remove(own));
+        }
         wanted.extend(draft.role_changes.iter().flat_map(role_acts));
         wanted.extend(
             (tree.roles.is_none() && !draft.role_changes.is_empty()).then(|| Act::Promote(Person::of(me))),
@@ -147,14 +153,13 @@ impl BranchWork<'_> {
         self.sign(statement, &lists, parent, me)
     }
 
-    /// The `authenticated_data` of a proposal to leave the state `parent`. Only members that no longer hold that state need its acts.
+    /// The `authenticated_data` of a proposal to leave the state `parent`.
     pub(super) fn authenticated_data_to_leave(
         &self,
-        (parent, mls): (StateId, &MlsGroup),
+        parent: StateId,
         me: &Identity,
     ) -> Result<Vec<u8>, Error> {
-        let tree = tree_of(mls);
-        let acts = tree.device_of(me.client_id()).map(|own| tree.departure_of(own)).into_iter().collect();
+        let acts = [Act::Remove(Person::of(me.client_id()))].into();
         // A Welcome ends an earlier request to leave, so even a repeated proposal knows of the last one.
         let queued = self.fork.welcome.iter().map(|welcome| EntryId(welcome.state)).collect();
         let seen = Seen { position: self.anchor(&parent), queued };

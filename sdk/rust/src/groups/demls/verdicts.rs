@@ -147,6 +147,11 @@ impl BranchWork<'_> {
         Ok(())
     }
 
+    /// Whether the removal of this person's other devices has stated that they leave. A member may repair that before the proposal follows.
+    pub(crate) fn has_decided_to_leave(&self, me: &ClientId) -> Result<bool, Error> {
+        Ok(self.is_leaving() && self.outlook()?.is_some_and(|outlook| outlook.has_left(&Person::of(me))))
+    }
+
     /// The log has this client's proposal to leave, and no leaf to remove. A Welcome that follows is a new invitation.
     pub(super) fn conclude_leave(&mut self) {
         let leave = self.intents.keys(|row| row.action == Action::Leave);
@@ -171,7 +176,8 @@ impl BranchWork<'_> {
 
     /// Must be called before the lost handshake is folded.
     pub(super) fn note_invited_twice(&mut self, lost: &Handshake, me: &ClientId) {
-        let is_own = matches!(&lost.purpose, Purpose::Decision { author, .. } if author.client() == me);
+        let is_own = matches!(&lost.purpose, Purpose::Decision { author, .. } if author.client() == me)
+            && lost.acts().next().is_some();
         let Some(log) = self.decided_roster().filter(|_| is_own) else { return };
         let twice = log
             .tree()
