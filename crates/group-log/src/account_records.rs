@@ -4,6 +4,8 @@
 //! Values are opaque to the service. Clients encrypt and authenticate anything that it must not read or
 //! forge.
 
+use crate::ids::EntryId;
+
 /// Maximum length of a key, in bytes. The minimum is 1.
 pub const MAX_KEY_BYTES: usize = 64;
 /// Maximum length of a value, in bytes.
@@ -73,9 +75,45 @@ pub fn write(
     if after.records > MAX_RECORDS || after.bytes > MAX_BYTES { Err(Denied::Full) } else { Ok(Some(after)) }
 }
 
+/// The key of the record with the entries that devices could not get into their groups' logs before they signed out.
+pub const SIGNED_OUT_KEY: &str = "concordat/signed-out";
+/// That record has the beginnings of their ids, oldest first.
+const LISTED_ID_BYTES: usize = 16;
+/// How many entries it lists at most.
+pub const MAX_SIGNED_OUT_ENTRIES: usize = MAX_VALUE_BYTES / LISTED_ID_BYTES;
+
+/// Returns whether the value of the record [`SIGNED_OUT_KEY`] lists an entry.
+pub fn lists_entry(value: &[u8], entry: &EntryId) -> bool {
+    value.chunks_exact(LISTED_ID_BYTES).any(|listed| entry.0.starts_with(listed))
+}
+
+/// Returns that value with these entries added. The oldest ones make room.
+pub fn with_entries(value: &[u8], entries: &[EntryId]) -> Vec<u8> {
+    let new =
+        entries.iter().filter(|entry| !lists_entry(value, entry)).map(|entry| &entry.0[..LISTED_ID_BYTES]);
+    let all: Vec<_> = value.chunks_exact(LISTED_ID_BYTES).chain(new).collect();
+    all[all.len().saturating_sub(MAX_SIGNED_OUT_ENTRIES)..].concat()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_list_of_signed_out_entries_keeps_the_newest_that_fit_once_each() {
+        let id = |number: usize| {
+            let mut id = EntryId([0; 32]);
+            id.0[..8].copy_from_slice(&(number as u64).to_be_bytes());
+            id
+        };
+        let full = with_entries(b"damaged", &Vec::from_iter((0..MAX_SIGNED_OUT_ENTRIES).map(id)));
+        let value = with_entries(&full, &[id(1), id(MAX_SIGNED_OUT_ENTRIES)]);
+        assert_eq!(value.len(), MAX_VALUE_BYTES);
+        assert_eq!(
+            [0, 1, MAX_SIGNED_OUT_ENTRIES].map(|of| lists_entry(&value, &id(of))),
+            [false, true, true]
+        );
+    }
 
     #[test]
     fn a_write_needs_the_current_version_and_room_and_can_be_repeated() {

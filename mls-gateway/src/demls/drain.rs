@@ -3,7 +3,10 @@
 //! A site reports its handshakes apart from that, and at once. So a removal does not wait behind a month of messages, and the cluster decides
 //! about a branch before its messages come.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+};
 
 use concordat_proto::{
     convert::GroupCommand,
@@ -11,8 +14,10 @@ use concordat_proto::{
 };
 use group_log::{
     EntryKind,
+    account_records::lists_entry,
     fork::{BranchEntry, Command, EarlierCommits, Mode, Report, ReportPart},
     limits::MAX_REPORT_BYTES,
+    merge::AuthorDevice,
 };
 use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -287,16 +292,25 @@ impl Lane<'_> {
         entries: Vec<BranchEntry>,
         complete: bool,
     ) -> Result<Vec<wire::Command>, GatewayError> {
-        let (mut judged, mut devices) = (Vec::new(), BTreeMap::new());
+        let (mut judged, mut devices, mut lists) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for entry in entries {
             let mut facts = self.group.reported_facts(self.directory, &entry).await?;
             let sender = (entry.content.kind() == EntryKind::Application)
                 .then(|| (entry.author.clone(), entry.parent));
-            let device = match devices.get(&sender).filter(|_| sender.is_some()) {
+            let mut device = match devices.get(&sender).filter(|_| sender.is_some()) {
                 Some(device) => *device,
                 None => self.group.author_device(self.directory, &entry).await?,
             };
             devices.insert(sender, device);
+            if let (AuthorDevice::Retired, Some(directory)) = (device, self.directory) {
+                let list = match lists.entry(entry.author.person()) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => new.insert(directory.signed_out_entries(&entry.author).await?),
+                };
+                if lists_entry(list, &entry.id()) {
+                    device = AuthorDevice::RetiredAfterwards;
+                }
+            }
             facts.author_device = device as i32;
             judged.push((entry, facts));
         }

@@ -23,7 +23,7 @@ use concordat_proto::{
         UploadKeyPackages, change_account::Change, command,
     },
 };
-use group_log::{ClientId, account::Presented, person::person_of};
+use group_log::{ClientId, account::Presented, account_records::SIGNED_OUT_KEY, person::person_of};
 use service_kit::clock::SharedClock;
 use tokio::time::{Instant, timeout};
 
@@ -211,6 +211,23 @@ impl Directory {
     ) -> Result<Vec<AccountRecord>, GatewayError> {
         self.check_mode()?;
         Ok(self.cluster.reader.records(client, prefix).await?.records)
+    }
+
+    /// The value of the record [`SIGNED_OUT_KEY`] of a client's person. Empty if the directory has no quorum, so that no report waits for it.
+    pub(crate) async fn signed_out_entries(&self, client: &ClientId) -> Result<Bytes, GatewayError> {
+        match self.records(client, SIGNED_OUT_KEY.into()).await {
+            Ok(records) => {
+                Ok(records.into_iter().find(|of| of.key == SIGNED_OUT_KEY).unwrap_or_default().value)
+            }
+            Err(error)
+                if error.is_unreached()
+                    && self.cluster.check_mode(DIRECTORY_SHARD).is_ok()
+                    && self.detour().is_none() =>
+            {
+                Err(error)
+            }
+            Err(_) => Ok(Bytes::new()),
+        }
     }
 
     /// Registers a device, and makes a change in its name. Returns when that holds at this gateway, too.

@@ -9,10 +9,10 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Accounts, Denial, Due, KeyCheck, KeyQuery, Leaf, Life, Mark, Missing, NewLeaf, Proof, Stamp, Stamped,
-    Standing, State, Stay, Tree,
+    Accounts, Denial, Due, KeyCheck, KeyQuery, Leaf, Life, Mark, Missing, Proof, Stamp, Stamped, Standing,
+    State, Stay, Tree,
 };
-use crate::{ids::ClientId, merge::Device, roles::Roles, roster::Sender};
+use crate::{ids::ClientId, roles::Roles, roster::Sender};
 
 pub(super) struct Judge<'a> {
     pub state: &'a State,
@@ -160,12 +160,6 @@ impl<'a> Judge<'a> {
 
     pub(super) fn is_participant(&self, person: &ClientId) -> bool {
         self.stay(person).is_some()
-    }
-
-    /// Whether the roster of a DeMLS group awaits the very device of this leaf, because a lost branch has added it.
-    pub(super) fn awaits(&self, leaf: &NewLeaf) -> bool {
-        let device = leaf.client.clone().map(|client| Device::with_key(client, &leaf.key));
-        self.state.merged.as_ref().zip(device).is_some_and(|(merged, of)| merged.awaited().contains(&of))
     }
 
     /// When a participant came in.

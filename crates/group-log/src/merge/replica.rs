@@ -58,7 +58,8 @@ pub enum AuthorDevice {
     /// Nothing. The commit counts if the device has a leaf or awaits one.
     #[default]
     Unknown = 0,
-    /// The device was signed out or revoked at that gateway's site, after the site had accepted the commit.
+    /// The device was signed out or revoked at that gateway's site, after the site had accepted the commit. Or it has
+    /// [listed](crate::account_records::SIGNED_OUT_KEY) the entry when it signed out elsewhere.
     RetiredAfterwards = 1,
     /// The device was revoked elsewhere, so the commit does not count.
     Retired = 2,

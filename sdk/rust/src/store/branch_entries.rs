@@ -181,12 +181,19 @@ pub(crate) fn newest_undecided(
     select_undecided(db, group, 0, max, "DESC")
 }
 
-/// Whether a gateway has accepted an entry of this client that the log does not have yet.
-pub(crate) fn has_own_undecided(db: &Connection, group: &GroupId) -> Result<bool, StoreError> {
+/// The first `max` entries of this client that a gateway has accepted, and that the log does not have yet.
+pub(crate) fn own_undecided(
+    db: &Connection,
+    group: &GroupId,
+    max: usize,
+) -> Result<Vec<EntryId>, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT 1 FROM branch_entries INDEXED BY undecided_entries WHERE group_id = ?1 AND seq IS NULL AND arrival > 0 AND is_own",
+        "SELECT id FROM branch_entries INDEXED BY undecided_entries
+         WHERE group_id = ?1 AND seq IS NULL AND arrival > 0 AND is_own ORDER BY arrival LIMIT ?2",
     )?;
-    Ok(query.exists([group.as_bytes()])?)
+    let ids =
+        query.query_map(params![group.as_bytes(), signed(max as u64)?], |row| row.get(0).map(EntryId))?;
+    Ok(ids.collect::<Result<_, _>>()?)
 }
 
 /// The undecided message or proposal that arrived last.

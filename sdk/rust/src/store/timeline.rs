@@ -7,7 +7,7 @@ use service_kit::clock::SystemClock;
 use super::{
     Rank, admins, bounds,
     budget::Budget,
-    conversations, deletions, effects,
+    conversations, deletions, effects, journal,
     rows::{self, Rows},
     tasks, unread,
 };
@@ -237,6 +237,10 @@ fn write(
     ])?;
     if erased.is_some() {
         effects::forget_copy(db, group, log_seq.map(clamp))?;
+    }
+    // A reply may name an erased edit of this message, and no index finds that edit.
+    if new.imported.is_some() && journal::exists(db)? {
+        journal::note(db, group, None)?;
     }
     // An older client may have named this message before it arrived here.
     if let Some(from_entry) = new.message_id.filter(|_| has_own_id && header.kind == Kind::Plain) {

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use crate::{
     branches::story::{finish, heal, story_with},
+    reinvitations::{ANN, BOB, EVE, Story, shows},
     support::{Member, QUIET, SITES, Service, impatient, simulate_with_a_site, until},
     timeline_rules::{new_app, say},
     timelines::{exchange, handles, items},
@@ -329,6 +330,34 @@ fn what_a_device_has_done_aboard_counts_if_it_signs_out_ashore() {
             assert_eq!([texts(ann), texts(phone)], [["report"]; 2]);
             assert_eq!(members[0].group(&id).unwrap().members.len(), 3);
             assert!(members[..3].iter().all(|member| member.shared_name(&id).unwrap().is_some()));
+        });
+    }
+}
+
+#[test]
+fn what_an_invitee_has_done_aboard_counts_if_it_signs_out_ashore() {
+    for loses in [false, true] {
+        simulate_with_a_site(async |service| {
+            let story = Story::with_two_devices(service, true).await;
+            let [ann, _, dee, _, phone, _] = &handles(&story.members, &story.id)[..] else { panic!() };
+            dee.invite(&["bob"]).await.unwrap();
+            story.finish(&[BOB]).await;
+            say(phone, "report").await;
+            phone.remove(&["eve"]).await.unwrap();
+            if loses {
+                ann.update().await.unwrap();
+            }
+            // That gateway does not know the device as a member, and takes no upload from it.
+            story.members[BOB].move_to(ANN);
+            story.members[BOB].transport.faults().has_accounts = true;
+            story.members[BOB].sign_out().await.unwrap();
+            story.reconnect().await;
+            heal(service, &story.id, &story.members[..BOB]).await;
+            story.run(ANN).await;
+            assert_eq!(
+                [shows(ann, "report"), shows(dee, "report"), story.has(ANN, EVE)],
+                [true, true, false]
+            );
         });
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::{
     branches::story::heal,
     reinvitations::{ANN, BOB, DEE, SPARE, Story, shows},
-    support::{Member, impatient, simulate_with_a_site},
+    support::{Member, Service, impatient, simulate_with_a_site},
     timeline_rules::say,
     timelines::handles,
 };
@@ -24,9 +24,12 @@ async fn desert(story: &Story<'_>) {
 }
 
 /// Only the apps of those who `stay` run after the partition.
-async fn assert_group_goes_on(story: &Story<'_>, stay: &[Member]) {
+async fn assert_group_goes_on(story: &Story<'_>, stay: &[Member], start_late: bool) {
     stay.iter().for_each(|member| member.transport.faults().has_accounts = true);
     story.service.heal().await;
+    if start_late {
+        story.service.stable(&story.id).await;
+    }
     let running: Vec<_> = stay.iter().map(|member| member.start()).collect();
     sleep(Duration::from_secs(120)).await;
     let groups: Vec<Group> = handles(stay, &story.id);
@@ -46,9 +49,16 @@ async fn assert_group_goes_on(story: &Story<'_>, stay: &[Member]) {
     assert!(!shows(&others[ANN], "after") && !shows(&others[DEE], "after"));
 }
 
+/// An app that runs only after the report never sees its branch lose.
+fn with_either_start(test: impl AsyncFn(&Service, bool)) {
+    for start_late in [false, true] {
+        simulate_with_a_site(async |service| test(service, start_late).await);
+    }
+}
+
 #[test]
 fn invitees_join_by_themselves() {
-    simulate_with_a_site(async |service| {
+    with_either_start(async |service, start_late| {
         let mut story = Story::with_two_devices(service, true).await;
         let fay = service.open("fay", DEE, impatient());
         fay.publish_key_packages().await.unwrap();
@@ -56,13 +66,13 @@ fn invitees_join_by_themselves() {
         handles(&story.members, &story.id)[DEE].invite(&["bob", "fay"]).await.unwrap();
         story.finish(&[BOB, SPARE, SPARE + 1]).await;
         desert(&story).await;
-        assert_group_goes_on(&story, &story.members[BOB..]).await;
+        assert_group_goes_on(&story, &story.members[BOB..], start_late).await;
     });
 }
 
 #[test]
 fn a_new_device_takes_the_place_of_its_owners_revoked_ones() {
-    simulate_with_a_site(async |service| {
+    with_either_start(async |service, start_late| {
         let mut story = Story::with_two_devices(service, false).await;
         let new = service.open("bob;device=new", DEE, impatient());
         (new.transport.faults().knows_devices, new.transport.faults().has_accounts) = (true, true);
@@ -75,19 +85,34 @@ fn a_new_device_takes_the_place_of_its_owners_revoked_ones() {
         }
         story.finish(&[DEE]).await;
         desert(&story).await;
-        assert_group_goes_on(&story, &story.members[SPARE + 1..]).await;
+        assert_group_goes_on(&story, &story.members[SPARE + 1..], start_late).await;
     });
 }
 
 #[test]
 fn a_member_who_was_removed_and_invited_again_replaces_their_own_leaves() {
-    simulate_with_a_site(async |service| {
+    with_either_start(async |service, start_late| {
         let story = Story::with_two_devices(service, false).await;
         let dee = &handles(&story.members, &story.id)[DEE];
         dee.remove(&["bob"]).await.unwrap();
         dee.invite(&["bob"]).await.unwrap();
         story.finish(&[BOB, SPARE]).await;
         desert(&story).await;
-        assert_group_goes_on(&story, &story.members[BOB..]).await;
+        assert_group_goes_on(&story, &story.members[BOB..], start_late).await;
+    });
+}
+
+#[test]
+fn those_who_are_out_cannot_rejoin_while_nobody_else_has_a_leaf() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, true).await;
+        handles(&story.members, &story.id)[DEE].invite(&["bob"]).await.unwrap();
+        story.finish(&[BOB]).await;
+        story.members[ANN].update(&story.id).await.unwrap();
+        handles(&story.members, &story.id)[BOB].remove(&["ann", "cid", "dee", "eve"]).await.unwrap();
+        story.reconnect().await;
+        let entries = service.log(&story.id).len();
+        assert!(story.members[ANN].rejoin(&story.id).await.is_err());
+        assert_eq!(service.log(&story.id).len(), entries);
     });
 }

@@ -110,12 +110,6 @@ impl<'a> Commit<'a> {
         self.removed.keys().filter_map(|index| self.judge.client(*index)).map(ClientId::person).collect()
     }
 
-    /// Whether an invitee of a lost branch joins by itself. There may be no member left who could add it.
-    fn is_awaited_join(&self) -> bool {
-        self.handshake.route == Route::Submitted
-            && matches!(&self.effect.origin, Origin::Newcomer(leaf) if self.judge.awaits(leaf))
-    }
-
     fn check_signer(&self) -> Result<(), Denial> {
         let (judge, author) = (self.judge, &self.handshake.author);
         match &self.effect.origin {
@@ -132,7 +126,10 @@ impl<'a> Commit<'a> {
             Origin::Newcomer(_) if !self.handshake.is_commit => {
                 judge.admit_stranger(author, Sender::NewMemberProposal)
             }
-            Origin::Newcomer(_) if self.is_awaited_join() => Ok(()),
+            Origin::Newcomer(_) if self.handshake.route != Route::Uploaded && self.is_awaited_join() => {
+                Ok(())
+            }
+            Origin::Newcomer(leaf) if self.is_stranded_out(leaf) => Err(Denial::Stranger),
             // Or a resync would escape the removal.
             Origin::Newcomer(_)
                 if judge.leaves_of_client(author).any(|own| judge.due(own) == Some(Due::Owed)) =>

@@ -7,8 +7,8 @@ use crate::{
     fork::LeafId,
     ids::ClientId,
     membership::{
-        Act, Denial, Departure, Due, Extensions, KeyCheck, LostRemoval, NewLeaf, Origin, Proof, Proposal,
-        Proposer, Published, Route,
+        Act, Denial, Departure, Due, Extensions, KeyCheck, Life, LostRemoval, NewLeaf, Origin, Proof,
+        Proposal, Proposer, Published, Route,
     },
     merge::Device,
     roles::{Denied, Right, Role, Roles, check_state},
@@ -49,6 +49,19 @@ impl Commit<'_> {
     fn is_awaited(&self, leaf: &NewLeaf) -> bool {
         self.judge.state.merged.as_ref().zip(leaf.client.as_ref()).is_some_and(|(merged, client)| {
             merged.awaits(client) && !merged.excludes(&Device::with_key(client.clone(), &leaf.key))
+        })
+    }
+
+    /// Whether an invitee of a lost branch joins by itself. The roster knows people by name, which a new account may have taken.
+    pub(super) fn is_awaited_join(&self) -> bool {
+        matches!(&self.effect.origin, Origin::Newcomer(leaf) if self.is_awaited(leaf))
+            && self.judge.accounts.life(&self.handshake.author, 0) != Life::Erased
+    }
+
+    /// Whether the leaf's owner is out, and counts as a member only to add those who remain.
+    pub(super) fn is_stranded_out(&self, leaf: &NewLeaf) -> bool {
+        self.judge.state.merged.as_ref().zip(leaf.client.as_ref()).is_some_and(|(merged, client)| {
+            merged.is_stranded() && merged.excludes(&Device::with_key(client.clone(), &leaf.key))
         })
     }
 

@@ -2,9 +2,14 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use concordat_proto::gateway::v1::{DeleteAccountRequest, GetAccountRequest, GetAccountResponse};
+use concordat_proto::gateway::v1::{
+    DeleteAccountRequest, GetAccountRequest, GetAccountResponse, ReadRecordsRequest,
+};
 use futures::FutureExt;
-use group_log::{ClientId, GroupId};
+use group_log::{
+    ClientId, GroupId,
+    account_records::{MAX_SIGNED_OUT_ENTRIES, SIGNED_OUT_KEY, with_entries},
+};
 
 use super::Account;
 use crate::{
@@ -13,9 +18,9 @@ use crate::{
     groups::dimls::Records,
     intents::{Action, Goal},
     limits::SIGN_OUT_WAIT,
-    model::StoreError,
+    model::{CallError, StoreError},
     runtime::timeout,
-    store::{account, groups, intents},
+    store::{account, branch_entries, groups, intents},
 };
 
 /// The number of groups that a revoked device is removed from concurrently.
@@ -49,7 +54,7 @@ impl Client {
     /// Signs this device out. The device is revoked, the members of its groups remove it, and all local
     /// groups and messages are deleted. Delete the state file afterwards. If the gateway is unreachable, the
     /// request stays stored and nothing is deleted yet. What this device has written at a disconnected
-    /// gateway is uploaded first.
+    /// gateway still counts.
     ///
     /// The user stays in their groups through their other devices. If they have none, they
     /// [lose](Client::lost_groups) each group whose members remove this device before a new one joins.
@@ -110,9 +115,34 @@ impl Account<'_> {
             async move { self.client.context(retries).driver(group).hand_over_undecided().await }.boxed()
         };
         match timeout(SIGN_OUT_WAIT, self.change_each(&groups, REMOVALS_AT_ONCE, hand_over)).await {
-            Ok(Err(Error::Call(error))) if error.reason.is_none() && error.is_temporary() => {
-                Err(error.into())
-            }
+            Ok(Err(Error::Call(error))) if is_unanswered(&error) => Err(error.into()),
+            _ => self.list_undecided(&groups).await,
+        }
+    }
+
+    /// Lists the own entries that are still undecided. The gateway that reports them would otherwise take this device for a revoked one.
+    async fn list_undecided(&self, groups: &[GroupId]) -> Result<(), Error> {
+        let mut entries = Vec::new();
+        for group in groups {
+            let room = MAX_SIGNED_OUT_ENTRIES - entries.len();
+            entries.extend(self.with_store(|store| branch_entries::own_undecided(store.db(), group, room))?);
+        }
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let list = async {
+            let read = self
+                .transport()
+                .read_records(ReadRecordsRequest { key_prefix: SIGNED_OUT_KEY.into() })
+                .await?;
+            let record =
+                read.records.into_iter().find(|record| record.key == SIGNED_OUT_KEY).unwrap_or_default();
+            self.write_record(SIGNED_OUT_KEY.into(), with_entries(&record.value, &entries), record.version)
+                .await
+        };
+        match timeout(SIGN_OUT_WAIT, list).await {
+            Ok(Err(Error::Call(error))) if is_unanswered(&error) => Err(error.into()),
+            // A disconnected site needs no list for its own entries.
             _ => Ok(()),
         }
     }
@@ -162,4 +192,8 @@ impl Account<'_> {
         self.with_store(|store| store.transaction(|db| account::replace_blocked(db, blocked)))?;
         Ok(read)
     }
+}
+
+fn is_unanswered(error: &CallError) -> bool {
+    error.reason.is_none() && error.is_temporary()
 }

@@ -46,7 +46,9 @@ impl GroupDriver<'_> {
                 Ok(_) => return Ok(Log::Same),
                 Err(error) if error.reason == Some(Reason::CursorAhead) => {}
                 Err(error) if error.reason == Some(Reason::CursorMismatch) => break,
-                Err(error) if error.is_temporary() => return Err(error.into()),
+                Err(error) if error.is_temporary() && error.branch_lost().is_none() => {
+                    return Err(error.into());
+                }
                 Err(_) => return Ok(Log::Unknown),
             }
         }

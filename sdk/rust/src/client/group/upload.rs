@@ -45,10 +45,14 @@ impl GroupDriver<'_> {
         Ok(())
     }
 
-    /// Gets this client's undecided entries into the log, as far as this gateway can. The gateway that has accepted them may report them
-    /// only after this device has signed out, and then takes it for a revoked one.
+    /// Gets this client's undecided entries into the log, as far as this gateway can. Edits and deletions do not count
+    /// behind their author's removal.
     pub(crate) async fn hand_over_undecided(&self) -> Result<(), Error> {
-        let has_own = || self.with_store(|store| branch_entries::has_own_undecided(store.db(), self.group));
+        let has_own = || {
+            self.with_store(|store| {
+                branch_entries::own_undecided(store.db(), self.group, 1).map(|own| !own.is_empty())
+            })
+        };
         if !self.follows() || !has_own()? {
             return Ok(());
         }

@@ -332,6 +332,8 @@ impl Transport for FaultyTransport {
         device_call list_gone_members(pb::ListGoneMembersRequest) -> pb::ListGoneMembersResponse;
         account_call list_groups_of_device(pb::ListGroupsOfDeviceRequest) -> pb::ListGroupsOfDeviceResponse;
         account_call revoke_device(pb::RevokeDeviceRequest) -> pb::RevokeDeviceResponse;
+        account_call read_records(pb::ReadRecordsRequest) -> pb::ReadRecordsResponse;
+        account_call write_record(pb::WriteRecordRequest) -> pb::WriteRecordResponse;
         account_call delete_account(pb::DeleteAccountRequest) -> pb::DeleteAccountResponse;
         new_call get_time(pb::GetTimeRequest) -> pb::GetTimeResponse;
         new_call claim_key_packages(pb::ClaimKeyPackagesRequest) -> pb::ClaimKeyPackagesResponse;
