@@ -175,7 +175,7 @@ fn call(judge: &Judge<'_>, author: &ClientId, right: Right) -> Result<(), Refusa
     // If all have left, or have removed one another, nobody can commit any more.
     let is_deserted = || judge.leaves().keys().all(|index| judge.due(*index).is_some());
     if right == Right::Close
-        && own.iter().any(|due| matches!(due, Some(Due::Left | Due::Removed)))
+        && own.iter().any(|due| matches!(due, Some(Due::Left | Due::Removed | Due::Owed)))
         && is_deserted()
     {
         return Ok(());

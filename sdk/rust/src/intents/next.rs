@@ -106,6 +106,8 @@ pub(crate) struct Situation {
     pub(crate) is_leaving: bool,
     /// All members have asked to leave.
     pub(crate) is_deserted: bool,
+    /// The roster of a DeMLS group has nobody left, so no leaf may commit or send.
+    pub(crate) is_empty: bool,
     /// KeyPackages cannot be claimed now. Work that does not need them goes first.
     pub(crate) is_directory_down: bool,
     /// This client has paused for a random time, so that not all members do the same at once.
@@ -181,6 +183,7 @@ pub(crate) fn next_step(at: &Situation, queue: &Queue, goal: Goal) -> Step {
         sends(goal, item.id) || wanted.iter().any(|row| row.action == Action::Leave)
     });
     let (step, needed) = match at.standing {
+        Standing::Member if at.is_empty => (Step::Close, Log::Fresh),
         Standing::Member => as_member(at, queue, goal, &wanted, item),
         Standing::Lost => return Step::Resync,
         Standing::Joining => {

@@ -137,6 +137,7 @@ impl World {
             commits_proposals: true,
             is_leaving: false,
             is_deserted: false,
+            is_empty: false,
             is_directory_down: self.is_directory_down,
             has_waited: true,
         }

@@ -8,7 +8,7 @@ use mls_client::{Status, app::Group};
 use tokio::time::sleep;
 
 use crate::{
-    branches::story::heal,
+    branches::story::{heal, story_with},
     reinvitations::{ANN, BOB, DEE, SPARE, Story, shows},
     support::{Member, Service, impatient, simulate_with_a_site},
     timeline_rules::say,
@@ -66,6 +66,9 @@ fn invitees_join_by_themselves() {
         handles(&story.members, &story.id)[DEE].invite(&["bob", "fay"]).await.unwrap();
         story.finish(&[BOB, SPARE, SPARE + 1]).await;
         desert(&story).await;
+        // Their last state has no member of the log who could vouch for its GroupInfo.
+        story.run(BOB).await;
+        story.finish(&[SPARE, SPARE + 1]).await;
         assert_group_goes_on(&story, &story.members[BOB..], start_late).await;
     });
 }
@@ -115,4 +118,27 @@ fn those_who_are_out_cannot_rejoin_while_nobody_else_has_a_leaf() {
         assert!(story.members[ANN].rejoin(&story.id).await.is_err());
         assert_eq!(service.log(&story.id).len(), entries);
     });
+}
+
+#[test]
+fn any_device_closes_a_group_that_everybody_has_left() {
+    for last in 0..3 {
+        simulate_with_a_site(async |service| {
+            let (members, id) =
+                story_with(service, &["ann;device=pad", "bob", "ann;device=phone"], impatient()).await;
+            members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+            let story = Story { service, members, id };
+            story.cut().await;
+            story.members[1].update(&story.id).await.unwrap();
+            story.members[1].leave(&story.id).await.unwrap();
+            story.members[2].leave(&story.id).await.unwrap();
+            story.reconnect().await;
+            story.run(last).await;
+            story.finish(&[0, 1, 2]).await;
+            for member in &story.members {
+                let status = member.group(&story.id).unwrap().status;
+                assert!(matches!(status, Status::Closed | Status::Left(_)), "{:?}: {status:?}", member.id());
+            }
+        });
+    }
 }

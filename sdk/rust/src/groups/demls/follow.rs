@@ -196,7 +196,7 @@ fn committed(
             work.events.extend(from.map(|from| EventKind::WentBack { from, to: None }));
         }
         Taken::Removed => {
-            let left = work.record.leaving || work.has_decided_to_leave(me)?;
+            let left = work.record.leaving || work.has_decided_to_leave(me)? || work.has_left_by(&author, me);
             let reason = if left { LeftReason::Left } else { LeftReason::Removed { by: author } };
             work.note_own_departure(&reason, me);
             work.forget_state(Status::Left(reason.clone()))?;

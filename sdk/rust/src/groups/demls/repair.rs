@@ -83,6 +83,11 @@ impl BranchWork<'_> {
         })
     }
 
+    /// Whether the log has decided that everybody is out.
+    pub(crate) fn has_nobody(&self) -> bool {
+        self.decided_roster().is_some_and(|log| log.roster().people().next().is_none())
+    }
+
     /// Whether the log has decided that this device gets a leaf.
     pub(super) fn awaits(&self, id: &MemberId) -> bool {
         ClientId::try_from(id)

@@ -152,6 +152,13 @@ impl BranchWork<'_> {
         Ok(self.is_leaving() && self.outlook()?.is_some_and(|outlook| outlook.has_left(&Person::of(me))))
     }
 
+    /// Whether another person's commit only carries out the leave of this person, who has asked for it on any device.
+    pub(super) fn has_left_by(&self, committer: &[u8], me: &ClientId) -> bool {
+        let own = Person::of(me);
+        Person::named(committer).as_ref() != Some(&own)
+            && self.decided_roster().is_some_and(|log| log.has_left(&own))
+    }
+
     /// The log has this client's proposal to leave, and no leaf to remove. A Welcome that follows is a new invitation.
     pub(super) fn conclude_leave(&mut self) {
         let leave = self.intents.keys(|row| row.action == Action::Leave);

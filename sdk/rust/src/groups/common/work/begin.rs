@@ -63,13 +63,15 @@ impl<'a> Work<'a> {
         private: bool,
         reason: ExternalJoinReason,
     ) -> Result<(StateId, Self), Error> {
-        let (known, policy) = Work::last_known(db, crypto, &external.group)?;
+        let (mut known, policy) = Work::last_known(db, crypto, &external.group)?;
         let is_new_stay = begin_stay(db, &external.group, false, false)?;
         let published = external.read()?;
+        let vouches = |known: &Resync| known.members.vouches_for(&**crypto, &published);
         if reason != ExternalJoinReason::Unvouched
-            && known.as_ref().is_some_and(|known| !known.members.vouches_for(&**crypto, &published))
+            && let Some(known) = known.as_mut().filter(|known| !vouches(known))
         {
-            return Err(Error::foreign_state());
+            let first = Work::load(db, crypto, &external.group, None)?.map(|work| work.first_on_branch());
+            *known = first.transpose()?.flatten().filter(vouches).ok_or_else(Error::foreign_state)?;
         }
         if !external.is_awaited {
             reason.check(&published.tree, me)?;
@@ -174,13 +176,21 @@ impl<'a> Work<'a> {
         Ok((work.last_held()?, Some(work.record.policy())))
     }
 
+    fn describe(&self, mls: &MlsGroup) -> Resync {
+        let public_state = substitute::public_state(mls).unwrap_or_default();
+        Resync { seq: self.record.seq, members: Roster::of(mls), public_state }
+    }
+
+    /// The state of the Welcome, for a member of only a branch. That branch may have removed all members of the log since.
+    fn first_on_branch(&self) -> Result<Option<Resync>, Error> {
+        let Work::Branching(work) = self else { return Ok(None) };
+        let Some(welcome) = work.fork.only_way_in() else { return Ok(None) };
+        work.look_if_held(&StateId(welcome.state), |mls| self.describe(mls))
+    }
+
     /// The last state that this client held, if it is still a member.
     pub(crate) fn last_held(&self) -> Result<Option<Resync>, Error> {
-        let describe = |mls: &MlsGroup| Resync {
-            seq: self.record.seq,
-            members: Roster::of(mls),
-            public_state: substitute::public_state(mls).unwrap_or_default(),
-        };
+        let describe = |mls: &MlsGroup| self.describe(mls);
         let held = match self {
             _ if !matches!(self.record.status, Status::Active | Status::Stuck { .. }) => None,
             Work::Single(work) => work.mls.as_ref().map(describe),
