@@ -24,7 +24,10 @@ fn damage(gateway: &Gateway, file: &File, change: Damage) {
     let path = gateway.data_dir().join("attachments/files").join(&file.hash);
     let mut stored = fs::read(&path).unwrap();
     change(&mut stored);
-    fs::write(path, stored).unwrap();
+    // The gateway may be reading it, and must not see a half-written file instead of the intended damage.
+    let next = gateway.data_dir().join("damaged");
+    fs::write(&next, stored).unwrap();
+    fs::rename(next, path).unwrap();
 }
 
 async fn ship() -> Ship {
