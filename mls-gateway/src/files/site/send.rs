@@ -196,8 +196,12 @@ impl Site {
 
     /// The upload that an entry stands for, unless it is gone or damaged. A renewal is later than the file's header says.
     async fn upload_of(&self, file: &Queued, check: Check) -> io::Result<Option<Record>> {
-        self.store.drop_if_damaged(&file.hash, check).await?;
-        Ok(match self.store.state(&file.hash).await? {
+        // Read first: a header that is damaged after the check would end the entry, and leave its file behind.
+        let state = self.store.state(&file.hash).await;
+        if self.store.drop_if_damaged(&file.hash, check).await? {
+            return Ok(None);
+        }
+        Ok(match state? {
             // Another person's copy may have taken its place, and sending that would renew it.
             State::Stored(record) if record.owner == file.owner => {
                 Some(Record { stored_ms: record.stored_ms.max(file.at_ms), ..record })
