@@ -26,7 +26,10 @@ pub(crate) fn group_info(entry: &Entry) -> Option<&Bytes> {
 
 /// The entry is one after which others may be members.
 pub(crate) fn changes_members(entry: &Entry) -> bool {
-    matches!(content(entry), Some(Content::Commit(_) | Content::Voided(_) | Content::Side(_)))
+    matches!(
+        content(entry),
+        Some(Content::Commit(_) | Content::Voided(_) | Content::Side(_) | Content::Late(_))
+    )
 }
 
 /// Checks the next entry of a log that a quorum orders.

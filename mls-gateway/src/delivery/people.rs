@@ -195,6 +195,7 @@ impl Delivery {
         if let Group::Forkable(group) = &group {
             listed.new_devices = group.new_devices(self, reader, at, &due).await?;
             listed.repeatable = group.repeatable(self, &request.lost_invitees).await?;
+            listed.refused = group.refused(request.decisions).await?;
         }
         Ok(listed)
     }

@@ -9,7 +9,8 @@ use group_log::{
     Content, EntryId, EntryKind, Head, Record, StateId, View,
     fork::{BranchEntry, ForkView, Recorded},
     merge::{
-        AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Replica, SignedStatement, Tree,
+        AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Notice, Outcome, Refusal, Replica,
+        SignedStatement, Tree,
     },
 };
 
@@ -29,6 +30,9 @@ const EPOCHS_BEFORE_STABLE: u64 = 64;
 const EPOCHS_BEFORE_HEAD_MAX: u64 = 512;
 /// An unchanged roster is stored again after this many entries, so that they are not scanned at the next start.
 const CHECKPOINT_ENTRIES: u64 = 1024;
+
+/// Refused decisions that are remembered for their authors.
+const REFUSED_DECISIONS_MAX: usize = 1024;
 
 /// Changes whenever the roster, the stamps or the owed removals may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +54,8 @@ struct Folded {
     replica: Arc<Replica>,
     /// The entry of the checkpoint, or `None` if the replica has changed since.
     stored_at: Option<u64>,
+    /// The decisions with a refused act that are not stored yet.
+    refused: Vec<EntryId>,
 }
 
 impl RosterCache {
@@ -67,9 +73,19 @@ impl Folded {
         Arc::make_mut(&mut self.replica)
     }
 
-    fn take_checkpoint(&mut self) -> Option<(u64, Vec<u8>)> {
+    fn record(&mut self, (seq, anchor): (u64, u64), handshake: &Handshake, outcome: Outcome<'_>) {
+        let is_refusal =
+            |of: &Notice| matches!(of, Notice::Refused { reason, .. } if *reason != Refusal::TooOld);
+        if self.edit().record(seq, anchor, handshake, outcome).iter().any(is_refusal) {
+            self.refused.push(handshake.entry);
+        }
+    }
+
+    fn take_checkpoint(&mut self) -> Option<(u64, Vec<u8>, Vec<EntryId>)> {
         let is_due = self.stored_at.is_none_or(|at| at + CHECKPOINT_ENTRIES <= self.seq);
-        is_due.then(|| (*self.stored_at.insert(self.seq), self.replica.encode()))
+        is_due.then(|| {
+            (*self.stored_at.insert(self.seq), self.replica.encode(), std::mem::take(&mut self.refused))
+        })
     }
 }
 
@@ -115,12 +131,26 @@ impl Group {
             Ok::<_, StoreError>((roster, states.roster.log.as_mut().and_then(Folded::take_checkpoint)))
         });
         let (roster, checkpoint) = fold.await?;
-        if let Some((seq, encoded)) = checkpoint.filter(|_| !core.gone)
-            && let Err(error) = self.rows.put_roster(seq, &encoded)
+        if let Some((seq, encoded, refused)) = checkpoint.filter(|_| !core.gone)
+            && let Err(error) = self.add_refused(refused).and_then(|()| self.rows.put_roster(seq, &encoded))
         {
             tracing::debug!(%error, "cannot store a group's roster");
         }
         Ok(roster)
+    }
+
+    /// The newest decisions in the log of which the roster has refused an act. An author who has joined since cannot tell that itself.
+    pub(crate) async fn refused_decisions(&self) -> Result<Vec<EntryId>, StoreError> {
+        self.roster().await?;
+        self.rows.refused_decisions()
+    }
+
+    fn add_refused(&self, new: Vec<EntryId>) -> Result<(), StoreError> {
+        if new.is_empty() {
+            return Ok(());
+        }
+        let all = [self.rows.refused_decisions()?, new].concat();
+        self.rows.put_refused_decisions(&all[all.len().saturating_sub(REFUSED_DECISIONS_MAX)..])
     }
 }
 
@@ -140,8 +170,12 @@ impl States {
         }
         if log.is_none() {
             let stored = self.rows.roster()?;
-            log =
-                stored.map(|(seq, replica)| Folded { seq, replica: Arc::new(replica), stored_at: Some(seq) });
+            log = stored.map(|(seq, replica)| Folded {
+                seq,
+                replica: Arc::new(replica),
+                stored_at: Some(seq),
+                refused: Vec::new(),
+            });
         }
         let first = match &log {
             Some(log) => log.seq + 1,
@@ -158,7 +192,7 @@ impl States {
                 folded.seq = seq;
             } else if log.take().is_some() || matches!(record.kind, EntryKind::Create | EntryKind::Commit) {
                 let replica = self.tree(&record.state_after)?.map(|tree| Arc::new(Replica::new(seq, tree)));
-                log = replica.map(|replica| Folded { seq, replica, stored_at: None });
+                log = replica.map(|replica| Folded { seq, replica, stored_at: None, refused: Vec::new() });
             }
         }
         self.roster.log = log;
@@ -184,7 +218,7 @@ impl States {
                 && let Some(handshake) =
                     self.branch_handshake(id, &body, anchor, (&record.state_after, folded.replica.tree()))?
             {
-                folded.edit().record(seq, anchor, &handshake, Outcome::Lost(author));
+                folded.record((seq, anchor), &handshake, Outcome::Lost(author));
             }
         }
         let anchor = seq_of_epoch(&self.rows, record.epoch)?;
@@ -200,7 +234,7 @@ impl States {
                 let place = (record.state_after.into(), ended.parent, anchor);
                 let handshake =
                     Handshake::commit(place, (author, &commit.message), folded.replica.tree(), &after);
-                folded.edit().record(seq, anchor, &handshake, Outcome::Won(&after));
+                folded.record((seq, anchor), &handshake, Outcome::Won(&after));
             }
             (Some(content @ pb::content::Content::Proposal(_)), Some(author)) => {
                 let content = Content::try_from(pb::Content { content: Some(content) });
@@ -217,7 +251,7 @@ impl States {
                     anchor,
                     (&record.state_after, folded.replica.tree()),
                 )? {
-                    folded.edit().record(seq, anchor, &handshake, Outcome::Proposed);
+                    folded.record((seq, anchor), &handshake, Outcome::Proposed);
                 }
             }
             _ => {}

@@ -9,6 +9,7 @@ use group_log::{
     flags::Flags,
     fork::{ForkChange, ForkView, Item, LogEntry, Recorded},
     membership::{Change, Mark},
+    merge::SignedStatement,
 };
 use rocksdb::WriteBatch;
 
@@ -17,7 +18,7 @@ use super::{DEPARTED, GroupRows, LOST, StoreError, prefix, stamps::change_of};
 const WITHDRAWN: u8 = 1;
 const NEW_DEVICE: u8 = 2;
 
-/// The last addition of a client on a branch that has lost.
+/// The last addition of a client on a branch that has lost, other than a repair that repeats it.
 pub(crate) struct Lost {
     pub commit: EntryId,
     pub inviter: ClientId,
@@ -106,17 +107,27 @@ impl GroupRows {
             };
             self.put_lost_removals(&mut rows, &change, dead.anchor_epoch)?;
             let stamps: BTreeMap<_, _> = change.entered.values().map(|of| (&of.client, of.stamp)).collect();
+            let is_repair = SignedStatement::of(&commit.message)
+                .map_or(Flags::of(&commit.message).has(Flags::REPAIR), |signed| {
+                    signed.statement.acts.is_empty()
+                });
             for client in commit.recipients.iter().map(|to| &to.client_id) {
+                // The first Welcome opens the messages of the first branch, and leads the client to the later ones.
+                let key = self.key_of(LOST, client);
+                let earlier =
+                    rows.get(&key).map_or_else(|| self.store.get(&key), |row| Ok(Some(row.clone())))?;
+                if is_repair
+                    && earlier.is_some_and(|row| row.first().is_some_and(|flags| flags & WITHDRAWN == 0))
+                {
+                    continue;
+                }
                 let flags = stamps.get(client).map_or(0, |stamp| {
                     let flag = |flag, holds: bool| flag * u8::from(holds);
                     // The directory has refuted its key, or its person has blocked the inviter.
                     flag(WITHDRAWN, stamp.mark == Some(Mark::Unproven))
                         | flag(NEW_DEVICE, stamp.stay.epoch < dead.epoch)
                 });
-                rows.insert(
-                    self.key_of(LOST, client),
-                    [&[flags][..], &id.0, body.author.as_bytes()].concat(),
-                );
+                rows.insert(key, [&[flags][..], &id.0, body.author.as_bytes()].concat());
             }
         }
         rows.into_iter().for_each(|(key, row)| batch.put(key, row));

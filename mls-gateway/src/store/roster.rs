@@ -1,13 +1,28 @@
 //! A checkpoint of a group's roster, which outlasts the entries that it was folded from.
 
-use group_log::{View, merge::Replica};
+use group_log::{EntryId, View, merge::Replica};
 
 use super::{GroupRows, STAMPS, StoreError, prefix};
 
 impl GroupRows {
-    /// Older gateways ignore a row with this key, and delete it with the group.
+    /// Older gateways ignore the rows with these keys, and delete them with the group.
     fn roster_key(&self) -> Vec<u8> {
         [&prefix(STAMPS, &self.group)[..], b"roster"].concat()
+    }
+
+    fn refused_key(&self) -> Vec<u8> {
+        [&prefix(STAMPS, &self.group)[..], b"refused"].concat()
+    }
+
+    /// The newest decisions of which the roster has refused an act, oldest first.
+    pub(crate) fn refused_decisions(&self) -> Result<Vec<EntryId>, StoreError> {
+        let row = self.store.get(&self.refused_key())?.unwrap_or_default();
+        Ok(row.as_chunks().0.iter().copied().map(EntryId).collect())
+    }
+
+    /// Must precede the checkpoint that includes these decisions.
+    pub(crate) fn put_refused_decisions(&self, ids: &[EntryId]) -> Result<(), StoreError> {
+        self.store.put(&self.refused_key(), &Vec::from_iter(ids.iter().flat_map(|id| id.0)))
     }
 
     /// The roster and the entry that it includes. One that does not belong to this copy of the log counts as missing.

@@ -29,7 +29,7 @@ pub struct GroupState {
     pub epoch: u64,
     /// The client ids of the members. In a DiMLS group, those who can read this client's next message.
     pub members: Vec<String>,
-    /// Whether this state of a DeMLS group was reached without a quorum.
+    /// Whether this state of a DeMLS group was reached without a quorum, or the removal that the status shows is not final.
     pub is_provisional: bool,
     /// How many items wait in the outbox.
     pub waiting: u64,

@@ -293,6 +293,9 @@ pub(crate) const MAX_BRANCH_ADDITIONS: usize = 1024;
 pub(crate) const MAX_UNDECIDED_HANDSHAKES: usize = 2048;
 /// Undecided removals and demotions that a statement names as seen, beyond those of its own acts.
 pub(crate) const MAX_SEEN_DECISIONS: usize = 64;
+/// Own removals whose verdicts a client still has to ask for, and how many of them one request names.
+pub(crate) const MAX_UNJUDGED_REMOVALS: usize = 1024;
+pub(crate) const ASKED_DECISIONS: usize = 64;
 
 /// How often a process tries the same additions and roles to repair a group.
 pub(crate) const REPAIR_ATTEMPTS: u8 = 16;

@@ -125,7 +125,7 @@ export interface Group {
   readonly authenticator: Uint8Array
   /** The new signature keys that have appeared under known client ids, oldest first. */
   readonly keyChanges: KeyChange[]
-  /** Whether this client's state of a DeMLS group was reached without a quorum. */
+  /** Whether this client's state of a DeMLS group was reached without a quorum, or the removal that `status` shows is not final. */
   readonly isProvisional: boolean
   /** The people whose devices are members, sorted. */
   readonly people: string[]

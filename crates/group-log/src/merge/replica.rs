@@ -322,6 +322,8 @@ impl Replica {
         {
             return None;
         }
+        let is_repeated = !handshake.is_commit && self.repeats_leave(author.person(), &seen);
+        let acts = if is_repeated { BTreeSet::new() } else { statement.acts.clone() };
         let is_retired = match outcome {
             Outcome::Lost(AuthorDevice::Retired) => true,
             // A person who is out gets the more telling refusal.
@@ -337,7 +339,13 @@ impl Replica {
             (false, true) => Author::Founder(author.clone()),
             (false, false) => Author::Device(author.clone()),
         };
-        Some(Decision { entry: handshake.entry, author, acts: statement.acts.clone(), seen })
+        Some(Decision { entry: handshake.entry, author, acts, seen })
+    }
+
+    /// Whether a proposal only repeats a leave that it has seen. It must not override an invitation that has followed the first one.
+    fn repeats_leave(&self, person: &Person, seen: &Seen) -> bool {
+        let value = self.roster().value(&Register::Member(person.clone()));
+        self.has_left(person) && value.writes.iter().all(|write| write.is_in(seen))
     }
 
     /// Whether a person has recently proposed to leave, and is a member by an invitation on a lost branch.

@@ -81,6 +81,11 @@ impl Roster {
         self.registers.len()
     }
 
+    /// Returns whether a decision was made without knowing the state that this roster starts from.
+    pub fn is_too_old(&self, seen: &Seen) -> bool {
+        seen.position < self.horizon
+    }
+
     /// Folds a decision that is in the log at `seq`.
     ///
     /// Decisions must come in the order in which they were reported, which puts each after all that it has
@@ -89,11 +94,7 @@ impl Roster {
     pub fn merge(&mut self, seq: u64, decision: &Decision) -> Vec<Notice> {
         let Decision { entry, author, acts, seen } = decision;
         let check = |act| {
-            if seen.position < self.horizon {
-                Err(Refusal::TooOld)
-            } else {
-                self.check_authority(author, act)
-            }
+            if self.is_too_old(seen) { Err(Refusal::TooOld) } else { self.check_authority(author, act) }
         };
         // Before any act takes effect, so that an admin can hand over and step down in one commit.
         let authority: Vec<_> = acts.iter().map(check).collect();
@@ -135,8 +136,8 @@ impl Roster {
         for register in act.registers() {
             let mut value = self.value(&register);
             match (value.allows, act.allows()) {
-                (true, true) if self.check_authority(author, act).is_ok() => {
-                    value.write(Write { entry: Some(*entry), seq }, true, &Seen::default());
+                (held, wanted) if held == wanted && self.check_authority(author, act).is_ok() => {
+                    value.write(Write { entry: Some(*entry), seq }, held, &Seen::default());
                 }
                 (true, false) if value.writes.iter().any(|write| write.entry.is_some()) => {
                     value
@@ -206,7 +207,9 @@ impl Roster {
             |device: &&Device| self.admits(device) && is_current(&Register::Device((*device).clone()));
         let undisputed: BTreeSet<_> =
             before.devices.iter().filter(is_undisputed).map(Device::person).collect();
-        let may_name_heir = stale.iter().any(|act| matches!(act, Act::Demote(_) | Act::Remove(_)));
+        let [old, new] = [before, after].map(|tree| holders(tree.roles.as_ref(), Role::Admin));
+        let may_name_heir =
+            old.is_disjoint(&new) && stale.iter().any(|act| matches!(act, Act::Demote(_) | Act::Remove(_)));
         acts.retain(|act| match act {
             // A member whose leaves go only because their devices are excluded is missing from then on, not removed.
             Act::Remove(person) => undisputed.contains(person) || is_in_doubt(act),

@@ -186,6 +186,18 @@ impl Forkable {
         Ok(repeatable.into_iter().collect())
     }
 
+    /// Those of these commits of which the roster has refused a change.
+    pub(in crate::delivery) async fn refused(
+        &self,
+        mut commits: Vec<Bytes>,
+    ) -> Result<Vec<Bytes>, GatewayError> {
+        if !commits.is_empty() {
+            let refused = self.copy.refused_decisions().await?;
+            commits.retain(|commit| refused.iter().any(|id| id.0 == commit[..]));
+        }
+        Ok(commits)
+    }
+
     /// Whether a removed device would take the repetition of its person's invitation for a new one, and join by itself.
     pub(in crate::delivery) fn stays_out(
         &self,

@@ -79,7 +79,7 @@ impl Backend for GroupId {
         if record.is_forgotten {
             return Err(crate::Error::UnknownGroup.into());
         }
-        (state.kind, state.status) = (record.kind().into(), (&record.shown_status()).into());
+        (state.kind, state.status) = (record.kind().into(), GroupStatus::of(record));
         state.inviter = record.inviter.as_ref().map(|inviter| name(&inviter.0));
         state.is_invitation =
             state.is_unaccepted && unless_damaged(client.driver(id).awaits_answer())?.unwrap_or(true);
@@ -92,8 +92,9 @@ impl Backend for GroupId {
             // A client that cannot act in the group may still hold a state.
             Err(_) => client.group(id).map(|view| (view.epoch, view.members, view.epoch_authenticator))?,
         };
+        let is_on_branch = record.stands_in().is_some_and(|at| at != record.state_id());
         state.is_provisional =
-            record.status != Status::Joining && record.stands_in().is_some_and(|at| at != record.state_id());
+            (record.status != Status::Joining && is_on_branch) || record.exclusion().is_some();
         (state.epoch, state.seq, state.outbox) = (safe(epoch), safe(record.seq), base.outbox.len() as u64);
         state.next = GroupId::new(record.successor.clone()).ok().map(hex::encode);
         state.members = members.iter().map(|member| name(member)).collect();

@@ -227,10 +227,8 @@ impl App {
         let is_declined = is_unaccepted
             && (record.is_declined
                 || intents::read(db, Some(id))?.iter().any(|intent| intent.action == Action::Leave));
-        let (kind, status) = (
-            record.kind().into(),
-            if is_declined { GroupStatus::Left } else { (&record.shown_status()).into() },
-        );
+        let (kind, status) =
+            (record.kind().into(), if is_declined { GroupStatus::Left } else { GroupStatus::of(record) });
         let name = base.shown_name().map(|name| name.text);
         Ok(Some(Head { kind, status, name, is_unaccepted }))
     }

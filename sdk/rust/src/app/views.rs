@@ -5,7 +5,7 @@ use group_log::roles::{Right, Role, Roles};
 use serde::Serialize;
 
 use super::{GroupKind, GroupStatus, QueuedChange};
-use crate::{LeftReason, Status, WaitingChange, WaitingState, text::name};
+use crate::{LeftReason, Status, WaitingChange, WaitingState, store::GroupRecord, text::name};
 
 /// A group as this client has it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -43,7 +43,7 @@ pub struct GroupState {
     pub is_unaccepted: bool,
     /// Whether the invitation still waits for an answer.
     pub is_invitation: bool,
-    /// Whether this state was reached without a quorum.
+    /// Whether this state was reached without a quorum, or the log has yet to carry out the removal that `status` shows.
     pub is_provisional: bool,
     /// How many items wait in the outbox.
     pub outbox: u64,
@@ -136,6 +136,12 @@ impl std::fmt::Display for QueuedChange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.kind)?;
         if self.subject.is_empty() { Ok(()) } else { write!(f, " {}", self.subject) }
+    }
+}
+
+impl GroupStatus {
+    pub(super) fn of(record: &GroupRecord) -> Self {
+        (&record.exclusion().cloned().map_or_else(|| record.shown_status(), Status::Left)).into()
     }
 }
 

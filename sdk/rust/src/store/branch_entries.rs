@@ -158,6 +158,7 @@ pub(crate) struct Undecided {
     /// As [`KnownEntry::epoch`].
     pub(crate) epoch: u64,
     pub(crate) is_commit: bool,
+    pub(crate) is_own: bool,
     /// False for a message in a state that this client lacks.
     pub(crate) processed: bool,
 }
@@ -169,7 +170,7 @@ pub(crate) fn undecided(
     after: u64,
     max: usize,
 ) -> Result<Vec<Undecided>, StoreError> {
-    select_undecided(db, group, after, max, "ASC")
+    select_undecided(db, group, after, max, "ORDER BY arrival")
 }
 
 /// The last `max` undecided entries, newest first.
@@ -178,22 +179,16 @@ pub(crate) fn newest_undecided(
     group: &GroupId,
     max: usize,
 ) -> Result<Vec<Undecided>, StoreError> {
-    select_undecided(db, group, 0, max, "DESC")
+    select_undecided(db, group, 0, max, "ORDER BY arrival DESC")
 }
 
-/// The first `max` entries of this client that a gateway has accepted, and that the log does not have yet.
+/// The first `max` undecided entries of this client, in order.
 pub(crate) fn own_undecided(
     db: &Connection,
     group: &GroupId,
     max: usize,
-) -> Result<Vec<EntryId>, StoreError> {
-    let mut query = db.prepare_cached(
-        "SELECT id FROM branch_entries INDEXED BY undecided_entries
-         WHERE group_id = ?1 AND seq IS NULL AND arrival > 0 AND is_own ORDER BY arrival LIMIT ?2",
-    )?;
-    let ids =
-        query.query_map(params![group.as_bytes(), signed(max as u64)?], |row| row.get(0).map(EntryId))?;
-    Ok(ids.collect::<Result<_, _>>()?)
+) -> Result<Vec<Undecided>, StoreError> {
+    select_undecided(db, group, 0, max, "AND is_own ORDER BY arrival")
 }
 
 /// The undecided message or proposal that arrived last.
@@ -210,11 +205,11 @@ fn select_undecided(
     group: &GroupId,
     after: u64,
     max: usize,
-    direction: &'static str,
+    clause: &'static str,
 ) -> Result<Vec<Undecided>, StoreError> {
     let mut query = db.prepare_cached(&format!(
-        "SELECT id, arrival, epoch, is_commit, processed FROM branch_entries INDEXED BY undecided_entries
-         WHERE group_id = ?1 AND seq IS NULL AND arrival > ?2 ORDER BY arrival {direction} LIMIT ?3",
+        "SELECT id, arrival, epoch, is_commit, processed, is_own FROM branch_entries INDEXED BY undecided_entries
+         WHERE group_id = ?1 AND seq IS NULL AND arrival > ?2 {clause} LIMIT ?3",
     ))?;
     let rows = query.query_map(params![group.as_bytes(), signed(after)?, signed(max as u64)?], |row| {
         let (Uint(arrival), Uint(epoch)) = (row.get(1)?, row.get(2)?);
@@ -224,6 +219,7 @@ fn select_undecided(
             epoch,
             is_commit: row.get(3)?,
             processed: row.get(4)?,
+            is_own: row.get(5)?,
         })
     })?;
     Ok(rows.collect::<Result<_, _>>()?)

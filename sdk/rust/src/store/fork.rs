@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     intents::{Action, Origin, StoredIntent},
     limits::{MAX_BRANCH_ADDITIONS, MAX_SEEN_DECISIONS},
-    model::{MemberId, MemberKey, hexed},
+    model::{LeftReason, MemberId, MemberKey, hexed},
 };
 
 /// A client's position and pending repairs in a group that can have branches.
@@ -30,6 +30,9 @@ pub struct ForkRecord {
     /// How the current state differs from the roster. It is stored so that a quiet group need not be loaded.
     #[serde(default, skip_serializing_if = "Repairs::is_empty")]
     pub(crate) repairs: Repairs,
+    /// Why the roster has this device out, while the log still has its leaf.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) exclusion: Option<LeftReason>,
     /// Removals that were not repaired when this client got a new leaf, or was upgraded. Its next roster starts with them.
     #[serde(default, rename = "late_removals", skip_serializing_if = "Vec::is_empty")]
     pub(crate) inherited_removals: Vec<InheritedRemoval>,
@@ -47,6 +50,9 @@ pub struct ForkRecord {
     /// Which undecided entries a gateway is known to have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) uploaded: Option<Uploaded>,
+    /// The newest arrival number of an own entry that a gateway has lacked. Another gateway has accepted it, and may report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) moved_up_to: Option<u64>,
     /// The next message waits for a commit that lists the undecided messages up to this arrival number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) list_up_to: Option<u64>,
@@ -65,6 +71,20 @@ pub struct ForkRecord {
     /// restrictions that the member who added it on a branch had seen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     seen: Vec<SeenDecision>,
+    /// Members whom a decision removes that is too old for this client's roster.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) too_old_removals: BTreeSet<MemberId>,
+    /// Own removals that the log has recorded, and that this client's roster cannot judge. A gateway knows whether they count.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unjudged: Vec<UnjudgedRemoval>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UnjudgedRemoval {
+    #[serde(with = "hexed")]
+    pub(crate) commit: [u8; 32],
+    pub(crate) call: u64,
+    pub(crate) action: Action,
 }
 
 /// The id of a handshake.
@@ -205,8 +225,8 @@ impl ForkRecord {
     pub(crate) fn new(old: Option<&ForkRecord>) -> Self {
         let (next_message, arrivals) = old.map_or((1, 0), |old| (old.next_message, old.arrivals));
         let welcome = old.and_then(|old| old.welcome).map(|of| BranchWelcome { is_only_way_in: false, ..of });
-        let seen = old.map(|old| old.seen.clone()).unwrap_or_default();
-        ForkRecord { next_message, arrivals, welcome, seen, ..ForkRecord::default() }
+        let (seen, unjudged) = old.map(|old| (old.seen.clone(), old.unjudged.clone())).unwrap_or_default();
+        ForkRecord { next_message, arrivals, welcome, seen, unjudged, ..ForkRecord::default() }
     }
 
     pub(crate) fn seen(&self) -> impl DoubleEndedIterator<Item = EntryId> + '_ {

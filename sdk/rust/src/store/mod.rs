@@ -93,7 +93,9 @@ pub use self::{
     records::{GroupRecord, Pending, PendingKind, Recipient, Resolution, Resolved, Status},
 };
 pub(crate) use self::{
-    fork::{Addition, BranchWelcome, Delivered, InheritedRemoval, Removal, Repairs, Uploaded},
+    fork::{
+        Addition, BranchWelcome, Delivered, InheritedRemoval, Removal, Repairs, UnjudgedRemoval, Uploaded,
+    },
     groups::GroupUpdate,
     history::Rank,
     messages::NewMessage,

@@ -1,5 +1,7 @@
 //! What the file remembers of a group beside its secrets.
 
+use std::ops::Range;
+
 use group_log::{ChainHash, ClientId, GroupId, GroupKind, IdLengthError, Policy, StateId, Turns};
 use serde::{Deserialize, Serialize};
 
@@ -127,6 +129,9 @@ pub struct GroupRecord {
     /// What all members call the group, as far as the log has decided.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<SharedName>,
+    /// The versions that `name` has skipped to outrank a rejected name. A valid name among them is still the later one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) skipped_versions: Option<Range<u64>>,
     /// Names that the log has not recorded yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) provisional_names: Vec<ProvisionalName>,
@@ -400,6 +405,7 @@ impl GroupRecord {
             inviter: None,
             provenance: None,
             name: None,
+            skipped_versions: None,
             provisional_names: Vec::new(),
             newest_member_epoch: 0,
             awaits_name: false,
@@ -513,6 +519,11 @@ impl GroupRecord {
     /// The status for the user. The leaf of a dormant invitation is still in the group.
     pub(crate) fn shown_status(&self) -> Status {
         if self.is_dormant() { Status::Active } else { self.status.clone() }
+    }
+
+    /// Why the roster of a DeMLS group has this device out, before the log has removed its leaf. A merge can still bring it back.
+    pub(crate) fn exclusion(&self) -> Option<&LeftReason> {
+        self.fork.as_ref()?.exclusion.as_ref()
     }
 
     /// Whether this client's stay in the group is over, so that only a new invitation or join begins another.

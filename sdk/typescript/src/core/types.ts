@@ -491,7 +491,7 @@ isUnaccepted: boolean,
  */
 isInvitation: boolean,
 /**
- * Whether this state was reached without a quorum.
+ * Whether this state was reached without a quorum, or the log has yet to carry out the removal that `status` shows.
  */
 isProvisional: boolean,
 /**

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
-use mls_client::app::{Delivery, GroupState, Page, TimelineItem};
+use mls_client::app::{Delivery, GroupState, GroupStatus, Page, TimelineItem};
 
 use super::{
     cast::{ANN, DeviceId, Person, Place},
@@ -62,6 +62,28 @@ impl Crew<'_> {
         Ok(faults)
     }
 
+    /// The group has come to rest after a step. A device that has asked to leave is a member until the log removes it.
+    pub(super) fn check_statuses(&mut self, label: &str) {
+        for place in Place::ALL {
+            for device in self.running_at(place) {
+                let is_out =
+                    self.ledger.at(place).is(Register::Presence(self.cast.owner(device)), Value::Out);
+                // A disconnected gateway cannot serve the subscription of a device that has read further than its copy of the log.
+                let may_be_ahead = self.devices[device.0].has_moved && self.ledger.is_cut_off(place);
+                if is_out == Some(true)
+                    && self.shows_member(device)
+                    && !self.devices[device.0].has_left
+                    && !may_be_ahead
+                {
+                    self.faults.push(format!(
+                        "status: {} is out after step {label}, and shows member",
+                        self.cast.name(device)
+                    ));
+                }
+            }
+        }
+    }
+
     fn check_roster(&self, shown: &Shown, faults: &mut Vec<String>) {
         let view = self.ledger.at_end();
         for (register, value) in &shown.registers {
@@ -108,6 +130,13 @@ impl Crew<'_> {
             }
             if is_in && !has_leaf {
                 faults.push(format!("tree: {name} runs and belongs to a member, and has no leaf"));
+            }
+            if self
+                .group(device)
+                .and_then(|of| of.state().ok())
+                .is_some_and(|of| of.status == GroupStatus::Joining)
+            {
+                faults.push(format!("status: {name} is still joining"));
             }
             if self.shows_member(device) != has_leaf {
                 faults.push(format!("status: {name} has a leaf: {has_leaf}, and shows the opposite"));

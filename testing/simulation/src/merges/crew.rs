@@ -47,8 +47,8 @@ pub(super) struct Device {
     place: Option<Place>,
     process: Option<(App, Events)>,
     is_retired: bool,
-    has_moved: bool,
-    has_left: bool,
+    pub(super) has_moved: bool,
+    pub(super) has_left: bool,
     /// How many posts there were when it last was out, and so deleted its keys.
     pub(super) out_after_posts: usize,
     /// The texts that it has decrypted, whether or not it shows them.
@@ -64,7 +64,7 @@ pub(super) struct Post {
     place: Place,
     pub(super) knew: Knowledge,
     pub(super) is_accepted: bool,
-    /// The devices that were closed, or out of reach.
+    /// The devices that were closed, out of reach, or yet to join by themselves.
     pub(super) absent: Vec<DeviceId>,
     /// Its gateway was evicted before it had reported the post, so only its author can deliver it.
     pub(super) is_late: bool,
@@ -314,7 +314,10 @@ impl<'h> Crew<'h> {
         let is_absent = |device: &DeviceId| {
             let Device { place: at, process, .. } = &self.devices[device.0];
             let is_apart = at.is_none_or(|at| at != place && (self.ledger.is_cut_off(at) || !is_reported));
-            process.is_none() || is_apart
+            // One that has to join by itself looks for its person's groups only now and then.
+            process.is_none()
+                || is_apart
+                || (self.ledger.was_invited_without(*device) && !self.shows_member(*device))
         };
         let absent = self.cast.devices().filter(is_absent).collect();
         self.posts.push(Post { text, author, place, knew, is_accepted, absent, is_late: false, is_reported });

@@ -334,14 +334,14 @@ impl Ledger {
             })
     }
 
-    /// Whether a device may have got its leaf after a place was cut off. That gateway then has no state with it.
+    /// Whether a device may have got its leaf on the other side of a partition. The gateway then has no state with it.
     pub(super) fn may_be_unknown_at(&self, device: DeviceId, place: Place) -> bool {
         let Knowledge { sure, maybe } = self.knowledge(place);
         let adds = |of: &Decision| {
             of.change == Change::Invite(self.owners[device.0])
                 || (of.author, of.change) == (device, Change::SignIn)
         };
-        self.is_cut_off(place) && self.among(maybe & !sure).any(|(_, of)| adds(of))
+        self.among(maybe & !sure).any(|(_, of)| adds(of))
     }
 
     /// Whether a device's person was invited by somebody who may not have known of that device. It then has to join by itself.

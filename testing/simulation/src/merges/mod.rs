@@ -140,7 +140,9 @@ impl History<'_> {
             }
             _ => {}
         }
-        self.settle(QUIET).await
+        self.settle(QUIET).await?;
+        self.crews.iter_mut().for_each(|crew| crew.check_statuses(label));
+        Ok(())
     }
 
     async fn act(&mut self, device: DeviceId, act: Act, label: &str) -> anyhow::Result<()> {

@@ -363,6 +363,32 @@ fn what_an_invitee_has_done_aboard_counts_if_it_signs_out_ashore() {
 }
 
 #[test]
+fn a_sign_out_at_a_disconnected_site_waits_for_what_the_device_has_written_elsewhere() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let ([ann, .., phone, _], device) = (&handles(&story.members, &story.id)[..], &story.members[BOB])
+        else {
+            panic!()
+        };
+        device.transport.faults().has_accounts = true;
+        device.move_to(SHIP - 1);
+        story.finish(&[BOB]).await;
+        cut(service, &[0, 1, 2]).await;
+        say(phone, "report").await;
+        device.move_to(SHIP);
+        device.transport.faults().lose_uploads = true;
+        let refusal = device.sign_out().await.unwrap_err();
+        assert!(refusal.is_temporary() && refusal.to_string().contains("waits for a quorum"), "{refusal}");
+        cut(service, &[0, 1, 0]).await;
+        device.resume_account().await.unwrap();
+        assert!(device.group(&story.id).is_err());
+        story.members[ANN].remove_gone(&story.id).await.unwrap();
+        heal(service, &story.id, &story.members[..BOB]).await;
+        assert_eq!((shows(ann, "report"), story.has_bob(ANN)), (true, false));
+    });
+}
+
+#[test]
 fn a_demotion_or_removal_on_another_losing_branch_stops_a_name_before_its_repair() {
     for is_removal in [false, true] {
         simulate_with_a_site(async |service| {

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use group_log::{Commit, Content, StateId, Submission, group_info, roles};
 use mls_client::{
     CallError, Client, DEFAULT_CIPHERSUITE as SUITE, EventKind, GroupId, GroupKind, GroupView, GrpcTransport,
-    LeftReason, NewGroup, Options, Rights, Status, Store, Transport,
+    LeftReason, NewGroup, Notice, Options, Rights, Status, Store, Transport,
 };
 use openmls::{
     credentials::NewSignerBundle,
@@ -675,5 +675,40 @@ fn members_recover_from_an_invalid_commit_on_a_branch_that_wins() {
         ann.sync(&group).await.unwrap();
         service.heal().await;
         assert_recovery(&[ann, bob], &group).await;
+    });
+}
+
+#[test]
+fn members_who_resync_past_their_undecided_messages_show_them_in_one_order() {
+    simulate_seeds(SITES as u64, 1, 1, async |service| {
+        let members = [("ann", 1), ("bob", 2)].map(|(name, at)| service.open(name, at, impatient()));
+        let (mal, [ann, bob]) = (Stock::new(service, "mal"), &members);
+        let group = gather(&members, NewGroup { kind: GroupKind::Demls, ..NewGroup::default() }).await;
+        let mut mls = mal.join(service, ann, &group, Handshakes::Public).await;
+        let commit = mal.invalid_commit(service, &mut mls, GroupKind::Demls, Flaw::None).await;
+        bob.sync(&group).await.unwrap();
+        service.stable(&group).await;
+        service.split(&[0, 1, 2], None).await;
+        ann.send(&group, "from ann").await.unwrap();
+        bob.send(&group, "from bob").await.unwrap();
+        service.split(&[0, 1, 1], None).await;
+        for member in &members {
+            member.sync(&group).await.unwrap();
+        }
+        let shown = |member: &Member| {
+            Vec::from_iter(member.page(&group, None, 10).unwrap().into_iter().map(|message| message.body))
+        };
+        assert!(shown(ann).len() == 2 && shown(ann) != shown(bob));
+        service.split(&[0, 1, 1], Some(0)).await;
+        assert!(matches!(mal.calls().submit(commit).await.unwrap(), Outcome::Accepted(_)));
+        service.heal().await;
+        service.stable(&group).await;
+        for member in [ann, bob, ann] {
+            member.sync(&group).await.unwrap();
+        }
+        assert_eq!(shown(ann), shown(bob));
+        assert!(
+            ann.notices(&group).unwrap().iter().any(|notice| matches!(notice, Notice::EntriesMissed { .. }))
+        );
     });
 }

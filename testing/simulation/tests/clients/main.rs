@@ -28,6 +28,7 @@ mod returning_members;
 mod running;
 mod slow_commits;
 mod splits;
+mod statuses;
 mod support;
 mod timeline_model;
 mod timeline_rules;

@@ -54,7 +54,7 @@ impl Client {
     /// Signs this device out. The device is revoked, the members of its groups remove it, and all local
     /// groups and messages are deleted. Delete the state file afterwards. If the gateway is unreachable, the
     /// request stays stored and nothing is deleted yet. What this device has written at a disconnected
-    /// gateway still counts.
+    /// gateway still counts. For that, the request waits at a second disconnected gateway until it has a quorum.
     ///
     /// The user stays in their groups through their other devices. If they have none, they
     /// [lose](Client::lost_groups) each group whose members remove this device before a new one joins.
@@ -108,7 +108,7 @@ impl Account<'_> {
         }
     }
 
-    /// Fails only if the gateway is unreachable. No group can prevent a sign-out, or delay it for long.
+    /// Fails if the gateway is unreachable, or cannot list entries from another one. No member can prevent a sign-out, or delay it for long.
     pub(super) async fn hand_over_undecided(&self) -> Result<(), Error> {
         let groups = self.client.group_ids()?;
         let hand_over = |group, retries| {
@@ -122,10 +122,13 @@ impl Account<'_> {
 
     /// Lists the own entries that are still undecided. The gateway that reports them would otherwise take this device for a revoked one.
     async fn list_undecided(&self, groups: &[GroupId]) -> Result<(), Error> {
-        let mut entries = Vec::new();
+        let (mut entries, mut has_moved) = (Vec::new(), false);
         for group in groups {
             let room = MAX_SIGNED_OUT_ENTRIES - entries.len();
-            entries.extend(self.with_store(|store| branch_entries::own_undecided(store.db(), group, room))?);
+            let own = self.with_store(|store| branch_entries::own_undecided(store.db(), group, room))?;
+            let moved = self.driver(group).record().ok().and_then(|record| record.fork?.moved_up_to);
+            has_moved |= own.first().is_some_and(|first| Some(first.arrival) <= moved);
+            entries.extend(own.iter().map(|entry| entry.id));
         }
         if entries.is_empty() {
             return Ok(());
@@ -140,11 +143,19 @@ impl Account<'_> {
             self.write_record(SIGNED_OUT_KEY.into(), with_entries(&record.value, &entries), record.version)
                 .await
         };
-        match timeout(SIGN_OUT_WAIT, list).await {
-            Ok(Err(Error::Call(error))) if is_unanswered(&error) => Err(error.into()),
+        let error = match timeout(SIGN_OUT_WAIT, list).await {
+            Ok(Err(Error::Call(error))) if is_unanswered(&error) => return Err(error.into()),
             // A disconnected site needs no list for its own entries.
-            _ => Ok(()),
-        }
+            _ if !has_moved => return Ok(()),
+            Ok(Err(Error::Call(error))) if error.is_temporary() => error,
+            Ok(_) => return Ok(()),
+            Err(_) => CallError::lost("the directory does not answer"),
+        };
+        let message = format!(
+            "the sign-out waits for a quorum, or what this device has written at another gateway would be lost: {}",
+            error.message
+        );
+        Err(CallError { message, ..error }.into())
     }
 
     async fn delete_account(&self) -> Result<(), Error> {

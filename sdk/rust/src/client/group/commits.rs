@@ -181,7 +181,9 @@ impl GroupDriver<'_> {
             }
             Outcome::RemoveFirst(first) => {
                 self.catch_up(0).await?;
-                self.with_branches(|work| demls::owe(work, &first.owed_leaf_indices))?;
+                if let Some(parent) = self.record()?.pending_to(state).map(Pending::parent) {
+                    self.with_branches(|work| demls::owe(work, parent, &first.owed_leaf_indices))?;
+                }
                 self.with(|work| work.set_aside(state))
             }
         }

@@ -217,6 +217,9 @@ impl GroupDriver<'_> {
                 *guard = None;
                 self.prepare(&keys, run).await
             }
+            Ok(Planned::Other(_)) if matches!(run.goal, Goal::Changes | Goal::Everything) => {
+                Box::pin(self.ask_for_verdicts()).await.and_then(|()| self.finish(run))
+            }
             Ok(Planned::Other(_)) => self.finish(run),
             Err(error) => Err(error),
         };

@@ -194,7 +194,7 @@ impl GroupDriver<'_> {
             Ok(Outcome::RemoveFirst(first)) => {
                 self.catch_up(0).await?;
                 self.with_branches(|work| {
-                    demls::owe(work, &first.owed_leaf_indices)?;
+                    demls::owe(work, item.state_id(), &first.owed_leaf_indices)?;
                     // The member to be removed has the keys of the state in which the message was encrypted.
                     forget_encryption(&mut work.outbox, item);
                     Ok(())

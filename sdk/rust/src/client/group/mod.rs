@@ -33,6 +33,7 @@ mod unloaded;
 mod unseen_removal;
 mod upkeep;
 mod upload;
+mod verdicts;
 mod verification;
 mod voids;
 mod welcome;

@@ -52,12 +52,12 @@ struct Guest {
 
 impl Guest {
     /// `members` includes all members that the target covers.
-    fn look_at(&mut self, mls: &MlsGroup, members: &BTreeSet<Vec<u8>>) {
+    fn look_at(&mut self, seats_of: impl Fn(&[u8]) -> Vec<Seat>, members: &BTreeSet<Vec<u8>>) {
         let is_there = |id: &&Vec<u8>| self.invite.target.covers(id);
-        let seats = members.iter().filter(is_there).flat_map(|id| common::seats(mls, id));
+        let seats = members.iter().filter(is_there).flat_map(|id| seats_of(id));
         self.is_present = !self.invite.replaces && seats.into_iter().any(|seat| !seat.leaving);
         for (id, seats) in self.devices.iter_mut().filter(|(id, _)| members.contains(&id.0)) {
-            *seats = common::seats(mls, &id.0);
+            *seats = seats_of(&id.0);
         }
     }
 }
@@ -104,10 +104,19 @@ impl GroupDriver<'_> {
         }
         self.find_devices(&mut guests).await?;
         if !is_new {
+            let excludes = self.with(|work| work.branching().ok().map(|work| work.excluder()).transpose())?;
             suite = self.look(|mls| {
+                // A leaf that the roster excludes goes with the next repair.
+                let seats_of = |id: &[u8]| {
+                    let is_out = |seat: &Seat| {
+                        excludes.as_ref().is_some_and(|of| of(&MemberId(id.into()), &seat.signature_key))
+                    };
+                    let seats = common::seats(mls, id).into_iter();
+                    seats.map(|seat| Seat { leaving: seat.leaving || is_out(&seat), ..seat }).collect()
+                };
                 let members = members_among(mls, &guests);
                 let is_known = |guest: &&mut Guest| members.iter().any(|id| guest.invite.target.covers(id));
-                guests.iter_mut().filter(is_known).for_each(|guest| guest.look_at(mls, &members));
+                guests.iter_mut().filter(is_known).for_each(|guest| guest.look_at(seats_of, &members));
                 mls.ciphersuite()
             })?;
         }

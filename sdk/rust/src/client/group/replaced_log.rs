@@ -1,4 +1,5 @@
-//! What a member finds out before it gets a new leaf in a restored cluster. In a DeMLS group, it also reads the messages since the restore.
+//! What a member finds out before it gets a new leaf: how a restored cluster differs, and what the entries that it skips say about the
+//! messages of a DeMLS group.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +9,11 @@ use group_log::{ChainHash, Content, Cursor, StateId, fork::Item};
 use super::{GroupDriver, unseen_removal::Log};
 use crate::{
     error::Error,
+    groups::demls::{BranchWork, Followed},
     intents::{Action, Target},
     limits::READ_PAGE_ENTRIES,
     model::MemberId,
-    store::{GroupRecord, Status},
+    store::{GroupRecord, Status, branch_entries},
 };
 
 /// How a restored log differs from the one that this client has read.
@@ -50,6 +52,7 @@ impl GroupDriver<'_> {
         let is_member = |record: &GroupRecord| matches!(record.status, Status::Active | Status::Stuck { .. });
         let Some(record) = self.record().ok().filter(is_member) else { return Ok(None) };
         if self.compare_log(&record).await? != Log::Replaced {
+            self.place_undecided(&record, last).await?;
             return Ok(None);
         }
         let mut replaced = Replaced::with_all_removals(&record);
@@ -68,13 +71,42 @@ impl GroupDriver<'_> {
         Ok(Some(replaced))
     }
 
+    /// Gives the undecided messages the positions that they have for all other members.
+    async fn place_undecided(&self, record: &GroupRecord, last: u64) -> Result<(), Error> {
+        let undecided = self.with_store(|store| branch_entries::newest_message(store.db(), self.group))?;
+        // A member of only a branch continues from its position, or may not read the log.
+        if undecided.is_none() || record.only_way_in().is_some() {
+            return Ok(());
+        }
+        self.read_without_following(record.seq, last, &mut |work, followed| work.place_skipped(followed))
+            .await
+    }
+
     /// Returns whether any state of that log is held.
     async fn read_in_held_states(&self, last: u64) -> Result<bool, Error> {
         let Some(oldest) = self.with_branches(|work| Ok(work.oldest_readable_seq()))? else {
             return Ok(false);
         };
-        let mut shares_state = false;
-        let (mut seq, mut head) = (oldest.saturating_sub(1), None::<StateId>);
+        let (mut shares_state, mut head) = (false, None::<StateId>);
+        self.read_without_following(oldest.saturating_sub(1), last, &mut |work, followed| {
+            let state = followed.entry.state_id;
+            shares_state |= work.read_replaced(followed, *head.get_or_insert(state), self.client_id())?;
+            if matches!(followed.entry.item, Item::Content(Content::Commit(_))) {
+                head = Some(state);
+            }
+            Ok(())
+        })
+        .await?;
+        Ok(shares_state)
+    }
+
+    /// Passes the entries after `seq` and up to `last` to `read`, as far as the gateway has and shows them.
+    async fn read_without_following(
+        &self,
+        mut seq: u64,
+        last: u64,
+        read: &mut (dyn FnMut(&mut BranchWork<'_>, &Followed) -> Result<(), Error> + Send),
+    ) -> Result<(), Error> {
         while seq < last {
             let request = ReadEntriesRequest {
                 group_id: self.group.to_bytes(),
@@ -99,15 +131,9 @@ impl GroupDriver<'_> {
             seq += entries.len() as u64;
             for entry in entries {
                 let followed = self.with_bodies(entry).await?;
-                let state = followed.entry.state_id;
-                let before = *head.get_or_insert(state);
-                shares_state |=
-                    self.with_branches(|work| work.read_replaced(&followed, before, self.client_id()))?;
-                if matches!(followed.entry.item, Item::Content(Content::Commit(_))) {
-                    head = Some(state);
-                }
+                self.with_branches(|work| read(work, &followed))?;
             }
         }
-        Ok(shares_state)
+        Ok(())
     }
 }

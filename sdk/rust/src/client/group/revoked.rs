@@ -100,7 +100,10 @@ impl GroupDriver<'_> {
             }
         };
         run.revocation_requests += 1;
-        let Some(Listed { revoked, new_devices, .. }) = self.list_revoked(run, &[], GONE_WAIT).await? else {
+        let asked_in = self.record()?.stands_in();
+        let Some(Listed { revoked, new_devices, .. }) =
+            self.list_revoked_in(asked_in, run, &[], GONE_WAIT).await?
+        else {
             // The request is repeated when the quorum is back.
             run.is_revocation_unanswered = true;
             if before.members == RevokedMembers::Unknown {
@@ -120,7 +123,8 @@ impl GroupDriver<'_> {
         }
         let devices = self.claim_new_devices(new_devices, GONE_WAIT).await?.unwrap_or_default();
         let built = self.with(|work| {
-            if work.record.pending.is_some() {
+            // Another member's commit may have given a listed device a new leaf, with the same index and key.
+            if work.record.pending.is_some() || work.record.stands_in() != asked_in {
                 return Ok(None);
             }
             let (due, own) = work.look(|mls| (common::due_leaves(mls, &revoked), mls.own_leaf_index()))?;
@@ -163,6 +167,7 @@ impl GroupDriver<'_> {
             group_id: self.group.to_bytes(),
             state_id,
             lost_invitees,
+            decisions: Vec::new(),
         });
         // A gateway that has refused a message for a due leaf can name it without a quorum.
         let answer = match record.may_branch() && !run.was_refused_for_due {

@@ -152,8 +152,13 @@ impl GroupDriver<'_> {
                 self.with_store(|store| history::senders_after(store.db(), self.group, answer.log_seq, end))?;
         }
         let missing: BTreeSet<_> = answer.missing.into_iter().collect();
+        let missing = page.iter().filter(|entry| missing.contains(&entry.id.as_bytes()[..]));
+        let moved = missing.clone().rfind(|entry| entry.is_own).map(|entry| entry.arrival);
+        if moved > self.record()?.fork.and_then(|fork| fork.moved_up_to) {
+            self.with_record(|record| record.fork.iter_mut().for_each(|fork| fork.moved_up_to = moved))?;
+        }
         let (mut entries, mut bytes, mut is_whole) = (Vec::new(), 0, true);
-        for known in page.iter().filter(|entry| missing.contains(&entry.id.as_bytes()[..])) {
+        for known in missing {
             // The log may have recorded it meanwhile.
             let body = self.with_store(|store| branch_entries::body(store.db(), self.group, &known.id))?;
             let Some(entry) = body else { continue };

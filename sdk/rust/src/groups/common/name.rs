@@ -14,7 +14,7 @@ use crate::{
         name::LAST_TIME,
         timeline::{Change, ChangeKind},
     },
-    store::{Notice, OutboxItem, OutboxKind, Status, outbox::Special},
+    store::{GroupRecord, Notice, OutboxItem, OutboxKind, Status, outbox::Special},
 };
 
 /// What the head of the log says about a name that was given in an earlier state, or on a branch.
@@ -161,12 +161,24 @@ impl Base {
     }
 
     /// The log has recorded a name. Retelling ends, because a name that is told at the head by a member with the right causes no other.
-    pub(crate) fn decide_name(&mut self, name: SharedName, sender: &[u8], judgement: &Judgement) {
+    pub(crate) fn decide_name(&mut self, mut name: SharedName, sender: &[u8], judgement: &Judgement) {
         self.record.awaits_name &= !judgement.holds;
+        let GroupRecord { name: valid, skipped_versions: skipped, .. } = &mut self.record;
+        if let Some(valid) = valid.as_ref().filter(|valid| judgement.holds && valid.text != name.text) {
+            match skipped {
+                // It takes the valid name's place, and has to outrank the rejected one as well.
+                Some(versions) if versions.contains(&name.version) => {
+                    (versions.start, name.version) = (name.version + 1, valid.version.saturating_add(1));
+                    self.owes_name |= judgement.may_retell;
+                }
+                Some(_) if name.replaces(Some(valid)) => *skipped = None,
+                _ => {}
+            }
+        }
         if judgement.holds && name.replaces(self.record.name.as_ref()) {
             self.set_name(name.clone(), sender);
         }
-        let valid = &mut self.record.name;
+        let GroupRecord { name: valid, skipped_versions: skipped, .. } = &mut self.record;
         let retells = if judgement.holds {
             // A new member may have received this older name, and be unable to decrypt the current one.
             let is_outdated = valid.as_ref().is_some_and(|valid| name < *valid && name.text != valid.text);
@@ -176,6 +188,9 @@ impl Base {
         {
             // Older clients have taken the rejected name, and give it up only for a higher version.
             if name > *valid {
+                let first =
+                    skipped.as_ref().map_or(valid.version.saturating_add(1), |versions| versions.start);
+                *skipped = Some(first..name.version.saturating_add(1));
                 valid.version = name.version.saturating_add(1);
             }
             true
@@ -195,6 +210,50 @@ impl Base {
     pub(crate) fn notify_name(&mut self, before: Option<SharedName>, sender: &[u8]) {
         if let Some(Some(name)) = self.changed_name(before) {
             self.notify(Notice::Renamed { by: sender.to_vec(), name });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use group_log::{ChainHash, GroupId, GroupKind, Policy, StateId};
+
+    use super::*;
+    use crate::store::Position;
+
+    fn base_with(name: &SharedName) -> Base {
+        let at = Position { seq: 1, chain: ChainHash::START, epoch: 0, state: StateId([0; 32]) };
+        let mut record = GroupRecord::new(Status::Active, GroupKind::Demls, Policy::default(), at);
+        record.name = Some(name.clone());
+        Base::new(GroupId::new("group").unwrap(), record, Vec::new())
+    }
+
+    /// The log records four names in every order, and rejects any of them. An older client takes the highest version that it reads.
+    #[test]
+    fn the_latest_valid_name_holds_for_all_clients_whatever_is_rejected() {
+        let name = |number: usize| SharedName { version: 10 * number as u64, text: number.to_string() };
+        let orders = (0..256).map(|code| [0, 2, 4, 6].map(|shift| 1 + (code >> shift & 3)));
+        for order in orders.filter(|order| (1..=4).all(|number| order.contains(&number))) {
+            for rejected in 0..16 {
+                let is_valid = |number: &usize| rejected >> (number - 1) & 1 == 0;
+                let (mut base, mut older) = (base_with(&name(0)), name(0));
+                for number in order {
+                    let mut next = Some((name(number), is_valid(&number)));
+                    while let Some((told, holds)) = next {
+                        older = older.max(told.clone());
+                        base.decide_name(
+                            told,
+                            b"ann",
+                            &Judgement { holds, is_missed: false, may_retell: true },
+                        );
+                        next =
+                            std::mem::take(&mut base.owes_name).then(|| (base.shown_name().unwrap(), true));
+                    }
+                }
+                let latest = name(order.into_iter().filter(is_valid).max().unwrap_or(0)).text;
+                let shown = [base.shown_name().unwrap().text, older.text];
+                assert_eq!(shown, [latest.clone(), latest], "{order:?}, rejected: {rejected:04b}");
+            }
         }
     }
 }

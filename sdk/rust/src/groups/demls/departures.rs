@@ -8,20 +8,21 @@ use std::collections::BTreeSet;
 use group_log::{
     ClientId,
     flags::Flags,
-    merge::{Act, AuthorDevice, Person, SignedStatement},
+    merge::{Act, AuthorDevice, Device, Handshake, Person, Purpose, SignedStatement},
     roles::{Role, Roles},
 };
 
 use super::work::BranchWork;
 use crate::{
     error::Error,
+    model::MemberId,
     store::{backlogs, changes},
 };
 
 impl BranchWork<'_> {
     /// The log's commit `message` removes these devices, and begins `epoch` with these `roles`. The roster must not have folded it yet.
     pub(super) fn note_departures(
-        &self,
+        &mut self,
         gone: &[&[u8]],
         message: &[u8],
         (epoch, roles): (u64, Option<&Roles>),
@@ -39,6 +40,7 @@ impl BranchWork<'_> {
         let is_decided = |member: &[u8]| {
             Flags::of(message).has(Flags::REPEATS_REMOVALS)
                 || devices.contains(member)
+                || self.fork.too_old_removals.iter().any(|id| id.0 == member)
                 || Person::named(member)
                     .zip(acts.as_ref())
                     .is_some_and(|(of, acts)| acts.contains(&Act::Remove(of)))
@@ -48,7 +50,23 @@ impl BranchWork<'_> {
                 changes::spare_posts(self.db, &self.group, member, true)?;
             }
         }
+        self.fork.too_old_removals.retain(|id| !gone.contains(&&id.0[..]));
         Ok(())
+    }
+
+    /// Remembers whom a handshake removes, if the roster has begun too late to judge it. Its repair looks like that of a revocation.
+    pub(super) fn note_too_old_removals(&mut self, handshake: &Handshake) {
+        let (Some(log), Purpose::Decision { statement, .. }) = (self.decided_roster(), &handshake.purpose)
+        else {
+            return;
+        };
+        if log.roster().is_too_old(&statement.seen) {
+            let is_removed = |of: &&Device| statement.acts.iter().any(|act| act.removes(of));
+            let removed = Vec::from_iter(
+                log.tree().devices.iter().filter(is_removed).map(|of| MemberId::from(of.client())),
+            );
+            self.fork.too_old_removals.extend(removed);
+        }
     }
 
     /// The gateway that has reported a device's message knows better than the removal whether the device was revoked.

@@ -16,7 +16,6 @@ use super::{
     backlog::LostCommit,
     branch::advance_to_end,
     history::Recorded,
-    predecessors::list_in,
     process::{Made, Taken},
     work::BranchWork,
 };
@@ -45,7 +44,7 @@ pub(crate) struct Followed {
 }
 
 impl Followed {
-    fn author_device(&self, index: usize) -> AuthorDevice {
+    pub(super) fn author_device(&self, index: usize) -> AuthorDevice {
         AuthorDevice::from_index(self.author_devices.get(index).map_or(0, |number| (*number).into()))
     }
 }
@@ -363,15 +362,7 @@ fn put_aside(
 ) -> Result<(), Error> {
     let bodies: BTreeMap<_, &BranchEntry> = entry.bodies.iter().map(|body| (body.id(), body)).collect();
     let (verdict, mut commits) = (Verdict { seq: entry.seq, dead: true }, Vec::new());
-    let mut listed = Vec::new();
-    for id in ids {
-        match bodies.get(id) {
-            Some(body) => listed.extend(list_in(body)),
-            None if work.nodes.contains_key(&id.as_state()) => listed.extend(work.kept_list(id)?),
-            None => {}
-        }
-    }
-    work.reserve_positions(entry.seq, &listed)?;
+    work.reserve_positions_of_mark(entry, ids)?;
     for (index, id) in ids.iter().enumerate() {
         let kept = match bodies.contains_key(id) {
             true => None,

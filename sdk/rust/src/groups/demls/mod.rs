@@ -22,6 +22,7 @@ mod repair;
 mod roster;
 mod send;
 mod signatures;
+mod skipped;
 mod statement;
 #[cfg(test)]
 mod tests;

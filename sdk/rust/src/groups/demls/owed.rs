@@ -33,10 +33,14 @@ pub(crate) fn owed_removals(work: &BranchWork<'_>, me: &ClientId) -> (Removals, 
     (removals, owed)
 }
 
-/// A gateway answered that these leaves have to be removed first.
-pub(crate) fn owe(work: &mut BranchWork<'_>, leaves: &[u32]) -> Result<(), Error> {
-    work.owe(leaves)?;
+/// A gateway has answered a submission in `state`: these leaves have to be removed first.
+pub(crate) fn owe(work: &mut BranchWork<'_>, state: StateId, leaves: &[u32]) -> Result<(), Error> {
     let head = work.record.state_id();
+    // A commit since then may have made the removals, and given the same leaves to devices that stay.
+    if head != state {
+        return Ok(());
+    }
+    work.owe(leaves)?;
     if !work.states.contains(&head) {
         return Ok(());
     }

@@ -3,9 +3,12 @@
 //! The sender first commits a list of its undecided messages. Where the log records that commit, readers reserve their positions.
 //! Invariant: with each message, the lists on the way to a state have all undecided ones that precede it, in their order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use group_log::{Content, EntryId, StateId, fork::BranchEntry};
+use group_log::{
+    Content, EntryId, StateId,
+    fork::{BranchEntry, LogEntry},
+};
 
 use super::work::BranchWork;
 use crate::{
@@ -60,14 +63,29 @@ impl BranchWork<'_> {
         Ok(reservations::reserve(self.db, &self.group, self.record.message_number(seq), listed)?)
     }
 
+    /// The same for the lost commits among the `ids` of a mark.
+    pub(super) fn reserve_positions_of_mark(&self, mark: &LogEntry, ids: &[EntryId]) -> Result<(), Error> {
+        let commits = mark.bodies.iter().filter(|body| body.is_commit());
+        let (commits, mut listed): (BTreeMap<_, _>, _) =
+            (commits.map(|body| (body.id(), body)).collect(), Vec::new());
+        for id in ids {
+            match commits.get(id) {
+                Some(body) => listed.extend(list_in(body)),
+                None if self.nodes.contains_key(&id.as_state()) => listed.extend(self.kept_list(id)?),
+                None => {}
+            }
+        }
+        self.reserve_positions(mark.seq, &listed)
+    }
+
     /// The list of a commit that was read on a branch.
-    pub(super) fn kept_list(&self, commit: &EntryId) -> Result<Vec<ShortId>, Error> {
+    fn kept_list(&self, commit: &EntryId) -> Result<Vec<ShortId>, Error> {
         let body = branch_entries::body(self.db, &self.group, commit)?;
         Ok(body.map(BranchEntry::try_from).transpose()?.as_ref().map(list_in).unwrap_or_default())
     }
 }
 
-pub(super) fn list_in(entry: &BranchEntry) -> Vec<ShortId> {
+fn list_in(entry: &BranchEntry) -> Vec<ShortId> {
     match &entry.content {
         Content::Commit(commit) => predecessors::of(&commit.message),
         _ => Vec::new(),

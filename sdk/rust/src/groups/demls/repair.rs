@@ -14,7 +14,7 @@ use crate::{
     error::Error,
     groups::common::{Draft, DueLeaf, devices, due_leaves, proposed_for_removal, roles},
     limits::MAX_INTENT_MEMBERS,
-    model::{Intent, MemberId},
+    model::{Intent, LeftReason, MemberId},
     store::{Repairs, Status},
 };
 
@@ -73,6 +73,21 @@ impl BranchWork<'_> {
                 roles,
             }
         })
+    }
+
+    /// Why this device is out, if it is. One that asks to leave is a member until the log has removed it, as in any other kind of group.
+    pub(super) fn find_exclusion(&self) -> Result<Option<LeftReason>, Error> {
+        let is_member = self.record.status == Status::Active && !self.is_leaving();
+        let Some(current) = self.fork.current().filter(|_| is_member) else { return Ok(None) };
+        let own = |mls: &MlsGroup| devices(mls).find(|(leaf, _)| *leaf == mls.own_leaf_index());
+        let Some(((_, own), outlook)) = self.look_at(&current, own)?.zip(self.outlook()?) else {
+            return Ok(None);
+        };
+        // A gateway shows no lost commit to a device that it has removed.
+        let is_owed = self.fork.owed.iter().any(|owed| owed.member.0 == own.client().as_bytes());
+        let is_out = outlook.excludes(&own) || (is_owed && !outlook.awaits(own.client()));
+        let has_left = outlook.has_left(own.person());
+        Ok(is_out.then_some(if has_left { LeftReason::Left } else { LeftReason::RemovedUnseen }))
     }
 
     /// Whether the roles let this client remove the excluded leaves. Otherwise the gateway has to list them as due.

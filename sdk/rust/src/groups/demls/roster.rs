@@ -142,6 +142,7 @@ impl BranchWork<'_> {
     }
 
     fn queue_handshake(&mut self, handshake: Handshake) {
+        self.note_too_old_removals(&handshake);
         let anchor = self.anchor(&handshake.parent);
         let is_decided =
             self.nodes.get(&handshake.entry.as_state()).is_some_and(|node| node.verdict.is_some());
@@ -291,6 +292,7 @@ impl BranchWork<'_> {
             },
         };
         self.note_invited_twice(&handshake, me);
+        self.note_too_old_removals(&handshake);
         self.fold((seq, self.anchor(&handshake.parent).max(anchor)), &handshake, Outcome::Lost(author), me);
         body.into_iter().for_each(|body| self.keep_added_keys(id, body));
         Ok(())

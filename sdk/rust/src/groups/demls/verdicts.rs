@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use group_log::{
     ClientId, StateId,
     merge::{self, Act, Handshake, Person, Purpose, Refusal, Replica},
@@ -13,8 +14,9 @@ use crate::{
     error::Error,
     groups::common::roles,
     intents::{Action, Origin, State, StoredIntent, Target},
+    limits::MAX_UNJUDGED_REMOVALS,
     model::{Committed, MemberId, RoleChange},
-    store::{Notice, OutboxItem, timeline},
+    store::{Notice, OutboxItem, UnjudgedRemoval, timeline},
 };
 
 fn action_of(act: &Act, log: &Replica) -> Action {
@@ -67,6 +69,14 @@ impl BranchWork<'_> {
             return match is_too_old && self.record.has_unverified_leaves() {
                 true => self.intents.repeat(is_removal),
                 false => {
+                    let unjudged = self.base.intents.rows().iter().filter(|row| is_removal(row));
+                    let unjudged = unjudged.map(|row| UnjudgedRemoval {
+                        commit: state.0,
+                        call: row.id,
+                        action: row.action.clone(),
+                    });
+                    self.fork.unjudged.extend(unjudged);
+                    self.fork.unjudged.truncate(MAX_UNJUDGED_REMOVALS);
                     let removals = self.intents.keys(is_removal);
                     self.intents.complete(&removals, &Committed::NothingToDo, None)
                 }
@@ -107,6 +117,29 @@ impl BranchWork<'_> {
         self.intents.fail(&lost, overridden());
         self.intents.confirm_branch(state);
         self.notices.extend(withdrawn.into_iter().map(|member| Notice::InvitationWithdrawn { member }));
+    }
+
+    /// The gateway was `asked` for its verdicts on these commits, and has `refused` a change of some.
+    pub(crate) fn conclude_unjudged(&mut self, asked: &[Bytes], refused: &[Bytes]) -> Result<(), Error> {
+        let members = self.roster(self.fork.current())?.unwrap_or_default();
+        let has_leaf = |removal: &UnjudgedRemoval| {
+            removal.action.removes().is_some_and(|target| members.ids().iter().any(|id| target.covers(id)))
+        };
+        for commit in asked {
+            let mut removals =
+                Vec::from_iter(self.fork.unjudged.extract_if(.., |of| of.commit == commit[..]));
+            // The other removals of the commit may count.
+            if removals.iter().any(has_leaf) {
+                removals.retain(has_leaf);
+            }
+            for UnjudgedRemoval { call, action, .. } in
+                removals.into_iter().filter(|_| refused.contains(commit))
+            {
+                let why = "the author has lost the permission during the partition: ask an admin to make the change";
+                self.intents.report(call, action, roles::refused(why));
+            }
+        }
+        Ok(())
     }
 
     /// A client that is a member only on a branch cannot read the log's commits, so its roster lacks their decisions.

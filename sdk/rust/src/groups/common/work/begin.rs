@@ -223,6 +223,7 @@ impl Base {
             record.inviter.clone_from(&old.record.inviter);
             record.provenance.clone_from(&old.record.provenance);
             record.name.clone_from(&old.record.name);
+            record.skipped_versions.clone_from(&old.record.skipped_versions);
             record.provisional_names.clone_from(&old.record.provisional_names);
             record.number_after(&old.record);
             outbox.clone_from(&old.outbox);

@@ -1,0 +1,70 @@
+//! What a device shows while the roster has it out, and no commit of the log has removed its leaf.
+
+use mls_client::app::{Group, GroupStatus};
+
+use crate::{
+    reinvitations::{ANN, BOB, CID, DEE, SPARE, Story},
+    support::simulate_with_a_site,
+    timelines::handles,
+};
+
+fn status(group: &Group) -> (GroupStatus, bool) {
+    let state = group.state().unwrap();
+    (state.status, state.is_provisional)
+}
+
+#[test]
+fn a_device_that_a_branch_has_removed_is_a_member_again_only_if_the_removal_is_refused() {
+    for is_refused in [false, true] {
+        simulate_with_a_site(async |service| {
+            let story = Story::with_two_devices(service, false).await;
+            let [ann, _, dee, _, phone, _] = &handles(&story.members, &story.id)[..] else { panic!() };
+            dee.remove(&["bob"]).await.unwrap();
+            story.finish(&[BOB]).await;
+            assert_eq!(status(phone), (GroupStatus::Removed, true));
+            match is_refused {
+                true => ann.remove(&["dee"]).await.unwrap(),
+                false => ann.update().await.unwrap(),
+            }
+            story.reconnect().await;
+            for member in [BOB, ANN, BOB] {
+                story.run(member).await;
+            }
+            let expected = if is_refused { GroupStatus::Member } else { GroupStatus::Removed };
+            assert_eq!(status(phone), (expected, false));
+        });
+    }
+}
+
+#[test]
+fn a_device_that_only_reads_the_log_is_out_before_any_member_has_repaired_the_group() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, cid, dee, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+        dee.remove(&["cid"]).await.unwrap();
+        ann.update().await.unwrap();
+        story.reconnect().await;
+        story.finish(&[CID]).await;
+        assert_eq!(status(cid), (GroupStatus::Removed, true));
+        story.finish(&[DEE, CID]).await;
+        assert_eq!(status(cid), (GroupStatus::Removed, false));
+    });
+}
+
+#[test]
+fn a_device_has_left_with_its_owner_and_returns_with_an_invitation() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, _, dee, _, phone, spare] = &handles(&story.members, &story.id)[..] else { panic!() };
+        ann.update().await.unwrap();
+        phone.leave().await.unwrap();
+        story.finish(&[SPARE]).await;
+        assert_eq!(status(spare), (GroupStatus::Left, true));
+        dee.invite(&["bob"]).await.unwrap();
+        story.finish(&[BOB, SPARE]).await;
+        assert_eq!([status(phone).0, status(spare).0], [GroupStatus::Member; 2]);
+        story.reconnect().await;
+        story.settle().await;
+        assert_eq!([status(phone), status(spare)], [(GroupStatus::Member, false); 2]);
+    });
+}
