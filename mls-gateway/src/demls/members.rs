@@ -5,8 +5,9 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use group_log::{
-    ClientId, EntryId, StateId, View,
+    ClientId, EntryId, EntryKind, StateId, View,
     fork::{BranchEntry, ForkView, LeafId, Recorded},
+    merge::Replica,
 };
 
 use super::{
@@ -170,7 +171,8 @@ impl Group {
         Ok(of_others.flat_map(|entry| &entry.facts.removes).chain(&owed).any(|leaf| leaves.contains(leaf)))
     }
 
-    /// Whether a client is shown an entry of a branch: one that was made in a state that it was in, or that leads to one.
+    /// Whether a client is shown an entry of a branch: one that was made in a state that it was in, or that leads to one. A member of the
+    /// log is also shown the handshakes from while a branch had it out. It would otherwise carry out removals that have been undone.
     pub(crate) async fn shows(
         self: &Arc<Self>,
         client: &ClientId,
@@ -180,6 +182,11 @@ impl Group {
             return Ok(true);
         }
         let state = if entry.is_commit() { entry.id().as_state() } else { entry.parent };
-        self.is_member_after(client, &state).await
+        if self.is_member_after(client, &state).await? {
+            return Ok(true);
+        }
+        let is_member =
+            |roster: Arc<Replica>| roster.tree().device_of(client).is_some_and(|of| !roster.excludes(of));
+        Ok(entry.content.kind() != EntryKind::Application && self.roster().await?.is_some_and(is_member))
     }
 }

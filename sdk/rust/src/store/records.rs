@@ -536,6 +536,11 @@ impl GroupRecord {
         self.fork.as_ref().filter(|_| self.takes_part())?.only_way_in()
     }
 
+    /// Whether a branch has added this client, which has not read up to its addition in the log. It may have that Welcome already.
+    pub(crate) fn has_yet_to_enter_log(&self) -> bool {
+        self.status == Status::Waiting || self.only_way_in().is_some()
+    }
+
     /// Whether the commit that has removed this client may only have given it a new leaf.
     pub(crate) fn moves_to_new_leaf(&self) -> bool {
         self.has_new_leaf && matches!(self.status, Status::Left(LeftReason::Removed { .. }))

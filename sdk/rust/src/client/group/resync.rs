@@ -200,11 +200,16 @@ impl GroupDriver<'_> {
         match refusal.branch_lost() {
             Some(LOST_JOIN) => return Err(refusal.into()),
             Some(LOST_WITHDRAWN) => self.with(|work| {
-                if work.record.only_way_in().is_some() {
-                    work.forget_state(Status::Left(LeftReason::RemovedUnseen))?;
-                    work.notify(Notice::InvitationWithdrawn { member: self.client_id().as_bytes().to_vec() });
-                    work.events.push(EventKind::Left { reason: LeftReason::RemovedUnseen });
+                if !work.record.has_yet_to_enter_log() {
+                    return Ok(());
                 }
+                let has_left = work.record.leaving;
+                let reason = if has_left { LeftReason::Left } else { LeftReason::RemovedUnseen };
+                work.forget_state(Status::Left(reason.clone()))?;
+                if !has_left {
+                    work.notify(Notice::InvitationWithdrawn { member: self.client_id().as_bytes().to_vec() });
+                }
+                work.events.push(EventKind::Left { reason });
                 Ok(())
             })?,
             _ => {}

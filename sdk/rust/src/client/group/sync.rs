@@ -165,7 +165,7 @@ impl GroupDriver<'_> {
                     self.find_removed()?;
                     return if seq == 0 { Ok(()) } else { Err(error.into()) };
                 }
-                Err(error) if error.branch_lost().is_some() && record.only_way_in().is_some() => {
+                Err(error) if error.branch_lost().is_some() && record.has_yet_to_enter_log() => {
                     return self
                         .find_branch_lost(error)
                         .and_then(|error| if seq == 0 { Ok(()) } else { Err(error.into()) });

@@ -1,6 +1,7 @@
 //! Joining a group by a Welcome.
 
 use concordat_proto::{
+    convert::LOST_WITHDRAWN,
     gateway::v1::{GetHeadRequest, GetRatchetTreeRequest, ReadBranchEntriesRequest},
     log::v1::{Head, PendingWelcome, Reason},
 };
@@ -57,6 +58,12 @@ impl GroupDriver<'_> {
             Err(Error::Mls { .. } | Error::Demls(_)) if self.was_removed_by(seq) => Ok(false),
             Err(error @ (Error::Mls { .. } | Error::Demls(_))) if !error.is_storage() => {
                 self.join_without_welcome(&welcome, &error).await
+            }
+            // This client has left, or was removed, since the repair that it has waited for.
+            Err(Error::Call(error))
+                if error.branch_lost() == Some(LOST_WITHDRAWN) && self.record().is_ok() =>
+            {
+                self.find_branch_lost(error).map(|_| false)
             }
             accepted => accepted,
         }

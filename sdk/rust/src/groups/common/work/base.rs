@@ -170,7 +170,7 @@ impl Base {
     /// Ends the intents of a client that is out of the group. One that only moves to a new leaf keeps them.
     pub(crate) fn close_intents(&mut self) {
         if self.record.moves_to_new_leaf() {
-            self.intents.resync();
+            self.intents.restart();
         } else if let Err(error) = self.check_active() {
             self.intents.close(error);
         }

@@ -119,7 +119,7 @@ impl<'a> Work<'a> {
         // Such a client skips no entry, so it learns what becomes of its changes on branches.
         let reads_on = invitation.leaves_branch
             || groups::read_record(db, &invitation.group)?
-                .is_some_and(|record| record.status == Status::Waiting);
+                .is_some_and(|record| record.status == Status::Waiting || record.moves_to_new_leaf());
         let (after, mut work) = if invitation.kind == GroupKind::Demls {
             let old = BranchWork::load(db, crypto, &invitation.group)?;
             let work = demls::join_welcome(db, crypto, &provider, invitation, old, policy, private)?;
