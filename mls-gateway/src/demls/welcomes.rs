@@ -60,7 +60,7 @@ impl Core {
 
 impl Group {
     /// The last undecided commit that adds a client.
-    async fn adding(&self, client: &ClientId) -> Option<BranchEntry> {
+    pub(crate) async fn adding(&self, client: &ClientId) -> Option<BranchEntry> {
         let core = self.core.lock().await;
         let adds = |entry: &&BranchEntry| recipients(entry).iter().any(|to| to.client_id == *client);
         core.unrecorded_commits().map(|(_, entry)| entry).filter(adds).last().cloned()

@@ -57,10 +57,13 @@ impl Forkable {
             if self.copy.is_member(client).await? {
                 return Ok(Standing::Member);
             }
-            // It may read the commit that added it, too: it checks its Welcome against that.
-            if after <= self.copy.log_seq()?
+            // It may read the commit that added it, too: it checks its Welcome against that. If only a branch has had it, it may subscribe
+            // at the end of the log, to read of its removal there.
+            let end = self.copy.log_seq()?;
+            if after <= end
                 && (self.copy.was_member_at(client, after).await?
-                    || self.copy.was_member_at(client, after + 1).await?)
+                    || self.copy.was_member_at(client, after + 1).await?
+                    || (after == end && self.copy.adding(client).await.is_some()))
             {
                 return Ok(Standing::Former(Tenure { since: after, until: after + 1 }));
             }

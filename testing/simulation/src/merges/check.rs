@@ -68,8 +68,10 @@ impl Crew<'_> {
             for device in self.running_at(place) {
                 let is_out =
                     self.ledger.at(place).is(Register::Presence(self.cast.owner(device)), Value::Out);
-                // A disconnected gateway cannot serve the subscription of a device that has read further than its copy of the log.
-                let may_be_ahead = self.devices[device.0].has_moved && self.ledger.is_cut_off(place);
+                // A disconnected gateway cannot serve the subscription of a device that has read further than its copy of the log. One that
+                // has joined the log since the partition began cannot judge the changes on its branch.
+                let may_be_ahead = self.ledger.is_cut_off(place)
+                    && (self.devices[device.0].has_moved || self.ledger.may_be_unknown_at(device, place));
                 if is_out == Some(true)
                     && self.shows_member(device)
                     && !self.devices[device.0].has_left

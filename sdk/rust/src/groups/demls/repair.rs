@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use group_log::{
     ClientId,
-    merge::{Device, Replica},
+    merge::{AuthorDevice, Device, Replica},
 };
 use openmls::prelude::{LeafNodeIndex, MlsGroup};
 
@@ -80,7 +80,9 @@ impl BranchWork<'_> {
         let is_member = self.record.status == Status::Active && !self.is_leaving();
         let Some(current) = self.fork.current().filter(|_| is_member) else { return Ok(None) };
         let own = |mls: &MlsGroup| devices(mls).find(|(leaf, _)| *leaf == mls.own_leaf_index());
-        let Some(((_, own), outlook)) = self.look_at(&current, own)?.zip(self.outlook()?) else {
+        // A removal that this client has read stands until the log refuses it.
+        let outlook = self.outlook_with(AuthorDevice::RetiredAfterwards)?;
+        let Some(((_, own), outlook)) = self.look_at(&current, own)?.zip(outlook) else {
             return Ok(None);
         };
         // A gateway shows no lost commit to a device that it has removed.

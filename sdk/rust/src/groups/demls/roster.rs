@@ -50,8 +50,14 @@ impl BranchWork<'_> {
         self.merged.as_ref().map(|merged| &*merged.log)
     }
 
-    /// The roster after all handshakes that this client has read.
+    /// The roster after all handshakes that this client has read. It has nobody out because of a device that may be revoked.
     pub(super) fn outlook(&self) -> Result<Option<Arc<Replica>>, Error> {
+        self.outlook_with(AuthorDevice::Unknown)
+    }
+
+    /// Only the gateway knows whether a device that the log has removed was revoked, or has signed out at its site. Its undecided
+    /// invitations count, and `of_removers` says whether its restrictions do.
+    pub(super) fn outlook_with(&self, of_removers: AuthorDevice) -> Result<Option<Arc<Replica>>, Error> {
         let Some(Merged { log, undecided }) = &self.merged else { return Ok(None) };
         let head = self.record.state_id();
         let continues = |at: &StateId| *at != head && self.states.contains(&head) && self.descends(at, &head);
@@ -59,11 +65,8 @@ impl BranchWork<'_> {
         if undecided.is_empty() && end.is_none() {
             return Ok(Some(Arc::clone(log)));
         }
-        // Only the gateway knows whether a device that the log has removed was revoked, or has signed out at its site. Until then this
-        // client removes nobody because of that device: its invitations count, and its removals do not.
         let queue = undecided.iter().map(|(handshake, anchor)| {
-            let author =
-                restriction(handshake).map_or(AuthorDevice::RetiredAfterwards, |_| AuthorDevice::Unknown);
+            let author = restriction(handshake).map_or(AuthorDevice::RetiredAfterwards, |_| of_removers);
             (handshake, self.anchor(&handshake.parent).max(*anchor), author)
         });
         Ok(Some(Arc::new(log.with_reports(self.record.seq, queue, end.as_ref()))))
