@@ -1,6 +1,6 @@
 //! Random histories of members, roles, devices and posts across partitions, with real apps at two sites and an ordinary gateway.
 //!
-//! Each history is played in two groups at once. In one of them a key rotation ashore makes every branch lose. `plan` draws the steps,
+//! Each history is played in two groups at once. In one of them a key rotation ashore makes the branches lose. `plan` draws the steps,
 //! `crew` makes the calls, `ledger` derives from their answers what the group may be, and `check` compares.
 
 mod cast;
@@ -32,6 +32,8 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(240);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// More than the day after which a gateway releases an unused group.
 const QUIET_DAY: Duration = Duration::from_secs(25 * 3600);
+/// From this seed on, a site's branch can win after an earlier one has lost. The lower seeds stay as they are, because tests name them.
+const MIXED_FROM_SEED: u64 = 5000;
 
 struct History<'h> {
     network: &'h Network,
@@ -39,6 +41,7 @@ struct History<'h> {
     /// The places that are connected.
     connected: Vec<Place>,
     evicted: Vec<Place>,
+    rotates_after_each_contact: bool,
 }
 
 /// How many steps of a history can be left out.
@@ -64,7 +67,13 @@ pub async fn run(seed: u64, without: &BTreeSet<usize>) -> anyhow::Result<String>
     let gather = |rotates| Box::pin(Crew::gather(&cast, &network.world, seed, rotates));
     let crews = tokio::try_join!(gather(true), gather(false))?.into();
     let connected = [&[Place::Shore][..], &cast.remote].concat();
-    let mut history = History { network: &network, crews, connected, evicted: Vec::new() };
+    let mut history = History {
+        network: &network,
+        crews,
+        connected,
+        evicted: Vec::new(),
+        rotates_after_each_contact: seed < MIXED_FROM_SEED,
+    };
     history.await_registrations().await?;
     for (number, step) in steps {
         tracing::info!("step {number}: {step:?}");
@@ -123,7 +132,9 @@ impl History<'_> {
                     crew.ledger.leak(Place::Shore, place);
                 }
                 self.settle(QUIET_AFTER_HEAL).await?;
-                self.crews[0].rotate().await?;
+                if self.rotates_after_each_contact || bytes % 2 == 0 {
+                    self.crews[0].rotate().await?;
+                }
             }
             Step::Evict(place) if !is_connected(place) => {
                 self.network.evict(place).await?;

@@ -1,11 +1,11 @@
 //! What a device shows while the roster has it out, and no commit of the log has removed its leaf.
 
-use mls_client::app::{Group, GroupStatus};
+use mls_client::app::{EventKind, Group, GroupStatus};
 
 use crate::{
-    reinvitations::{ANN, BOB, CID, DEE, SPARE, Story},
+    reinvitations::{ANN, BOB, CID, DEE, EVE, SPARE, Story},
     support::simulate_with_a_site,
-    timelines::handles,
+    timelines::{app, handles},
 };
 
 fn status(group: &Group) -> (GroupStatus, bool) {
@@ -66,5 +66,39 @@ fn a_device_has_left_with_its_owner_and_returns_with_an_invitation() {
         story.reconnect().await;
         story.settle().await;
         assert_eq!([status(phone), status(spare)], [(GroupStatus::Member, false); 2]);
+    });
+}
+
+#[test]
+fn an_app_is_told_when_a_branch_removes_its_device() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let dee = &handles(&story.members, &story.id)[DEE];
+        story.finish(&[BOB]).await;
+        dee.remove(&["bob"]).await.unwrap();
+        let phone = app(story.members[BOB].client.clone());
+        let mut events = phone.events();
+        story.members[BOB].sync(&story.id).await.unwrap();
+        let mut kinds = std::iter::from_fn(|| events.try_next()).map(|event| event.kind);
+        assert!(kinds.any(|kind| kind == EventKind::Changed { has_new_state: true }));
+    });
+}
+
+#[test]
+fn a_member_who_leaves_after_a_removal_on_a_branch_is_out_although_that_is_refused() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, _, dee, eve, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+        dee.remove(&["eve"]).await.unwrap();
+        story.finish(&[EVE]).await;
+        eve.leave().await.unwrap();
+        assert_eq!(status(eve), (GroupStatus::Removed, true));
+        ann.remove(&["dee"]).await.unwrap();
+        story.reconnect().await;
+        for member in [EVE, ANN, EVE, ANN, EVE] {
+            story.run(member).await;
+        }
+        assert!(!ann.state().unwrap().members.contains(&"eve".to_owned()));
+        assert_eq!(status(eve), (GroupStatus::Left, false));
     });
 }

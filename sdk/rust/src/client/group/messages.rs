@@ -1,6 +1,6 @@
 //! The outbox: sending messages.
 
-use concordat_proto::gateway::v1::submit_response::Outcome;
+use concordat_proto::{gateway::v1::submit_response::Outcome, log::v1::Reason};
 use group_log::GroupId;
 
 use super::{
@@ -240,6 +240,14 @@ impl GroupDriver<'_> {
         }
         if wants_public_handshakes(&error) && self.with(|work| work.use_public_handshakes())? {
             return Ok(Flow::Next);
+        }
+        if !item.is_message() && error.reason == Some(Reason::PermissionDenied) && self.record()?.may_branch()
+        {
+            // The removal may be the news.
+            _ = self.refresh().await;
+            if self.with_branches(|work| work.keeps_leaving(item.id))? {
+                return Ok(Flow::Progress);
+            }
         }
         if error.is_final() {
             self.with(|work| {

@@ -300,6 +300,7 @@ impl<'c> GroupDriver<'c> {
     /// Publishes the update of a transaction. The store must still be locked. A transaction that only read
     /// publishes nothing, or readers would wake themselves.
     fn publish_saved(&self, saved: Saved, has_new_state: bool) {
+        let has_new_state = has_new_state || saved.has_new_status;
         let Saved { events, notices, settled, changed, is_reordered, ended, has_failures, .. } = saved;
         self.hand_over(Some(self.group), ended);
         let has_new_timeline = changed || !events.is_empty();

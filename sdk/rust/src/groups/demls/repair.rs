@@ -77,7 +77,17 @@ impl BranchWork<'_> {
 
     /// Why this device is out, if it is. One that asks to leave is a member until the log has removed it, as in any other kind of group.
     pub(super) fn find_exclusion(&self) -> Result<Option<LeftReason>, Error> {
-        let is_member = self.record.status == Status::Active && !self.is_leaving();
+        Ok(self.why_out()?.filter(|reason| *reason != LeftReason::Left || !self.is_leaving()))
+    }
+
+    /// A gateway has denied the proposal to leave in the outbox item `id`. If that is because a branch has this device out, the request
+    /// stays: the log may yet refuse that removal. Returns whether it does.
+    pub(crate) fn keeps_leaving(&mut self, id: u64) -> Result<bool, Error> {
+        Ok(self.why_out()?.is_some() && self.take_item(id).is_some())
+    }
+
+    fn why_out(&self) -> Result<Option<LeftReason>, Error> {
+        let is_member = self.record.status == Status::Active;
         let Some(current) = self.fork.current().filter(|_| is_member) else { return Ok(None) };
         let own = |mls: &MlsGroup| devices(mls).find(|(leaf, _)| *leaf == mls.own_leaf_index());
         // A removal that this client has read stands until the log refuses it.

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use group_log::{
     ClientId, Content, EntryId, StateId, flags,
     fork::BranchEntry,
-    merge::{Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Replica, Tree},
+    merge::{Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Replica, Seen, Tree},
 };
 use openmls::prelude::MlsGroup;
 
@@ -129,8 +129,12 @@ impl BranchWork<'_> {
 
     /// The log has arrived at a held state by commits that this client could not read.
     pub(super) fn rebase_roster(&mut self, state: &StateId, seq: u64) -> Result<(), Error> {
+        // They have made the owed removals. A leaf with the same index and name is a new one.
+        self.fork.owed.clear();
+        // A roster that has followed the log lacks their decisions, even if they have led back to the same tree.
+        let is_of_welcome = |log: &&Replica| !log.roster().is_too_old(&Seen::default());
         if let Some(tree) = self.look_if_held(state, tree_of)?
-            && self.decided_roster().is_none_or(|log| *log.tree() != tree)
+            && self.decided_roster().filter(is_of_welcome).is_none_or(|log| *log.tree() != tree)
         {
             self.restart_roster(seq, tree);
         }

@@ -197,6 +197,8 @@ impl<'a> BranchWork<'a> {
             rosters::write(self.db, &self.group, self.merged.as_ref())?;
         }
         self.record.fork = Some(self.fork.clone());
+        let has_new_status =
+            self.record_before.as_ref().and_then(GroupRecord::exclusion) != self.record.exclusion();
         let changed = self.record_before.as_ref() != Some(&self.record);
         if changed {
             groups::write_record(self.db, &self.group, &self.record)?;
@@ -205,7 +207,9 @@ impl<'a> BranchWork<'a> {
         let changed = changed || self.outbox != self.outbox_before;
         let (states, nodes, merged) = (self.states, self.nodes, self.merged);
         let open = self.last.into_inner().map(|(id, last)| OpenStates { states, nodes, merged, id, last });
-        Ok((self.base.into_saved(self.db, changed)?, open))
+        let mut saved = self.base.into_saved(self.db, changed)?;
+        saved.has_new_status = has_new_status;
+        Ok((saved, open))
     }
 
     /// Opens a state that is held. What is done to it is forgotten unless it is stored.

@@ -55,6 +55,8 @@ pub(crate) struct Saved {
     pub(crate) settled: Vec<u64>,
     /// It has changed something that others may wait for.
     pub(crate) changed: bool,
+    /// The status that apps show has changed, and no event says so.
+    pub(crate) has_new_status: bool,
     pub(crate) is_reordered: bool,
     pub(crate) ended: Vec<Ended>,
     /// It has stored failures of the user's intents.
@@ -260,6 +262,7 @@ impl Base {
             notices,
             settled: self.settled,
             changed,
+            has_new_status: false,
             is_reordered: self.is_reordered,
             ended,
             has_failures,
