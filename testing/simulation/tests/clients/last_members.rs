@@ -142,3 +142,27 @@ fn any_device_closes_a_group_that_everybody_has_left() {
         });
     }
 }
+
+#[test]
+fn a_group_closes_if_everybody_has_left_and_the_branch_loses() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = story_with(service, &["ann", "bob", "cid"], impatient()).await;
+        members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+        let story = Story { service, members, id };
+        story.members[1].move_to(DEE);
+        let running: Vec<_> = story.members.iter().map(|member| member.start()).collect();
+        story.cut().await;
+        story.members[0].update(&story.id).await.unwrap();
+        for member in &story.members {
+            member.leave(&story.id).await.unwrap();
+            sleep(Duration::from_secs(5)).await;
+        }
+        service.heal().await;
+        sleep(Duration::from_secs(60)).await;
+        for (member, running) in story.members.iter().zip(running) {
+            let status = member.group(&story.id).unwrap().status;
+            assert!(matches!(status, Status::Closed | Status::Left(_)), "{:?}: {status:?}", member.id());
+            running.stop().await;
+        }
+    });
+}

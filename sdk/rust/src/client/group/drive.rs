@@ -304,7 +304,8 @@ impl GroupDriver<'_> {
                 && record.leaving
                 && !run.has_tried_closing
                 && work.look(common::is_deserted)?,
-            is_empty: !run.has_tried_closing && matches!(work, Work::Branching(work) if work.has_nobody()),
+            is_empty: !run.has_tried_closing
+                && matches!(work, Work::Branching(work) if work.has_nobody(self.client_id())),
             is_directory_down: run.is_directory_down,
             has_waited: run.jitter_until.is_some_and(|until| until <= Instant::now()),
         })

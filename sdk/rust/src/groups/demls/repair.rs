@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use group_log::{
     ClientId,
-    merge::{AuthorDevice, Device, Replica},
+    merge::{AuthorDevice, Device, Person, Replica},
 };
 use openmls::prelude::{LeafNodeIndex, MlsGroup};
 
@@ -110,9 +110,15 @@ impl BranchWork<'_> {
         })
     }
 
-    /// Whether the log has decided that everybody is out.
-    pub(crate) fn has_nobody(&self) -> bool {
-        self.decided_roster().is_some_and(|log| log.roster().people().next().is_none())
+    /// Whether the log has decided that everybody is out. A client's roster lacks its own proposal to leave.
+    pub(crate) fn has_nobody(&self, me: &ClientId) -> bool {
+        let has_left = |person: &Person| {
+            self.record.leaving
+                && *person == Person::of(me)
+                && self.outbox.iter().all(|item| !item.is_message())
+                && self.undecided_handshakes().next().is_none()
+        };
+        self.decided_roster().is_some_and(|log| log.roster().people().all(has_left))
     }
 
     /// Whether the log has decided that this device gets a leaf.
