@@ -69,9 +69,9 @@ impl Crew<'_> {
                 let is_out =
                     self.ledger.at(place).is(Register::Presence(self.cast.owner(device)), Value::Out);
                 // A disconnected gateway cannot serve the subscription of a device that has read further than its copy of the log. One that
-                // has joined the log since the partition began cannot judge the changes on its branch.
-                let may_be_ahead = self.ledger.is_cut_off(place)
-                    && (self.devices[device.0].has_moved || self.ledger.may_be_unknown_at(device, place));
+                // has joined on the other side of a partition cannot judge the changes on this side.
+                let may_be_ahead = (self.ledger.is_cut_off(place) && self.devices[device.0].has_moved)
+                    || self.ledger.may_be_unknown_at(device, place);
                 if is_out == Some(true)
                     && self.shows_member(device)
                     && !self.devices[device.0].has_left

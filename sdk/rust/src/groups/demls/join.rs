@@ -210,9 +210,12 @@ impl BranchWork<'_> {
             return false;
         };
         let mut line = self.line(state).filter_map(|at| self.nodes.get(&at));
-        line.any(|node| {
-            node.parent == current && node.processed && !self.states.contains(&node.id.as_state())
-        })
+        line.any(|node| self.removes_own_leaf(node, &current))
+    }
+
+    /// Whether a commit removes this client from `state`. Only such a commit is processed without giving a new state.
+    pub(super) fn removes_own_leaf(&self, commit: &KnownEntry, state: &StateId) -> bool {
+        commit.parent == *state && commit.processed && !self.states.contains(&commit.id.as_state())
     }
 }
 

@@ -124,16 +124,19 @@ impl BranchWork<'_> {
                 let roles = self.look_at(&head, roles::of)?;
                 let has_newcomer = |readers: Roster| members.since(&readers).next().is_some();
                 let is_permitted = self.may_name_at_head(sender, &members, roles.as_ref());
+                let may_retell = self.may_name_at_head(me.as_bytes(), &members, roles.as_ref());
+                // Not all members can read a late name, so it counts only through somebody who may resend it.
+                let reaches_all = may_retell || !recorded.is_late;
                 Judgement {
                     holds: recorded.author_device != AuthorDevice::Retired
                         && (is_permitted
                             || self.awaits_right_to_name(sender)?
-                            || self.outlasts_permission(made, recorded, sender)?),
+                            || (reaches_all && self.outlasts_permission(made, recorded, sender)?)),
                     // A member who has joined since the name's branch began can go only by the head.
                     is_missed: recorded.is_late
                         || !is_permitted
                         || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
-                    may_retell: self.may_name_at_head(me.as_bytes(), &members, roles.as_ref()),
+                    may_retell,
                 }
             }
             // This client is a member only on a branch.

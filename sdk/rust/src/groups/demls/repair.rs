@@ -97,7 +97,10 @@ impl BranchWork<'_> {
         };
         // A gateway shows no lost commit to a device that it has removed.
         let is_owed = self.fork.owed.iter().any(|owed| owed.member.0 == own.client().as_bytes());
-        let is_out = outlook.excludes(&own) || (is_owed && !outlook.awaits(own.client()));
+        // A roster that has begun late may not know the remover.
+        let is_removed =
+            self.nodes.values().any(|node| node.verdict.is_none() && self.removes_own_leaf(node, &current));
+        let is_out = outlook.excludes(&own) || ((is_owed || is_removed) && !outlook.awaits(own.client()));
         let has_left = outlook.has_left(own.person());
         Ok(is_out.then_some(if has_left { LeftReason::Left } else { LeftReason::RemovedUnseen }))
     }

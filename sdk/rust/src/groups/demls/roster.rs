@@ -6,7 +6,9 @@ use std::{collections::BTreeSet, sync::Arc};
 use group_log::{
     ClientId, Content, EntryId, StateId, flags,
     fork::BranchEntry,
-    merge::{Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Replica, Seen, Tree},
+    merge::{
+        Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Person, Replica, Seen, Tree,
+    },
 };
 use openmls::prelude::MlsGroup;
 
@@ -16,7 +18,7 @@ use crate::{
     groups::common::{device_of, devices, roles},
     limits::{MAX_SEEN_DECISIONS, MAX_UNDECIDED_HANDSHAKES},
     model::MemberId,
-    store::{InheritedRemoval, Status, rosters::Merged},
+    store::{InheritedRemoval, Status, rosters::Merged, timeline},
 };
 
 pub(super) fn tree_of(mls: &MlsGroup) -> Tree {
@@ -144,7 +146,12 @@ impl BranchWork<'_> {
     /// What the next roster takes over from this one.
     pub(super) fn unrepaired_removals(&self) -> Result<Vec<InheritedRemoval>, Error> {
         let Some(outlook) = self.outlook()? else { return Ok(self.fork.inherited_removals.clone()) };
-        let excluded = outlook.tree().devices.iter().filter(|device| outlook.excludes(device));
+        // A new leaf shows that this client has missed a later decision about itself, or about its owner.
+        let me = timeline::own_id(self.db)?;
+        let returning = Person::named(&me).filter(|own| !outlook.holds(&Act::Invite(own.clone())));
+        let is_back = |of: &Device| of.client().as_bytes() == me || Some(of.person()) == returning.as_ref();
+        let excluded =
+            outlook.tree().devices.iter().filter(|device| outlook.excludes(device) && !is_back(device));
         Ok(excluded.map(|device| InheritedRemoval { member: MemberId::from(device.client()) }).collect())
     }
 
