@@ -100,7 +100,9 @@ impl BranchWork<'_> {
         // A roster that has begun late may not know the remover.
         let is_removed =
             self.nodes.values().any(|node| node.verdict.is_none() && self.removes_own_leaf(node, &current));
-        let is_out = outlook.excludes(&own) || ((is_owed || is_removed) && !outlook.awaits(own.client()));
+        let is_out = outlook.excludes(&own)
+            || (is_removed && !self.record.has_new_leaf)
+            || (is_owed && !outlook.awaits(own.client()));
         let has_left = outlook.has_left(own.person());
         Ok(is_out.then_some(if has_left { LeftReason::Left } else { LeftReason::RemovedUnseen }))
     }
