@@ -151,6 +151,17 @@ pub(crate) fn settle_unseen(
     Ok(numbers)
 }
 
+/// Marks the own messages that the log has recorded as lost entries after `rank` as unconfirmed.
+pub(crate) fn doubt_own(db: &Connection, group: &GroupId, rank: Rank) -> Result<(), StoreError> {
+    let mut update = db.prepare(
+        "UPDATE messages SET is_unconfirmed = 1
+         WHERE group_id = ?1 AND position > ?2 AND place = 2 AND first_entry IS NOT NULL AND NOT is_void RETURNING seq",
+    )?;
+    let numbers: Vec<i64> =
+        update.query_map(params![group.as_bytes(), rank.0], |row| row.get(0))?.collect::<Result<_, _>>()?;
+    numbers.into_iter().try_for_each(|number| timeline::decided(db, &group.into(), number, false))
+}
+
 /// The senders and epochs of the messages that the log has recorded after its entry `log_seq`, which ends at `rank`.
 pub(crate) fn senders_after(
     db: &Connection,

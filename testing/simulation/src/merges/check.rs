@@ -149,6 +149,13 @@ impl Crew<'_> {
         Ok(())
     }
 
+    /// After a ban or a revocation a post counts only if it has crossed first, which depends on what else the line had to carry.
+    fn may_be_void(&self, post: &Post) -> bool {
+        let since = self.ledger.ever_since(post.knew);
+        since.is(Register::Role(self.cast.owner(post.author)), Value::Banned) != Some(false)
+            || since.is(Register::Device(post.author), Value::Revoked) != Some(false)
+    }
+
     fn check_post(
         &self,
         (number, post): (usize, &Post),
@@ -161,8 +168,7 @@ impl Crew<'_> {
         let has_stayed = |device| since.has_stayed(device);
         let must_arrive = post.is_accepted
             && self.ledger.in_hindsight(post.knew).is(presence(post.author), Value::In) == Some(true)
-            && since.is(Register::Role(self.cast.owner(post.author)), Value::Banned) == Some(false)
-            && since.is(Register::Device(post.author), Value::Revoked) == Some(false)
+            && !self.may_be_void(post)
             && (!post.is_late || has_stayed(post.author) && timelines.contains_key(&post.author));
         for reader in self.cast.devices() {
             let name = self.cast.name(reader);
@@ -211,7 +217,9 @@ impl Crew<'_> {
             ));
         }
         let (lost, won) = (self.timeline(ANN), winning.timeline(ANN));
-        for post in self.posts.iter().filter(|post| post.is_accepted && !post.is_late) {
+        for post in
+            self.posts.iter().filter(|post| post.is_accepted && !post.is_late && !self.may_be_void(post))
+        {
             if won.contains_key(&post.text) && !lost.contains_key(&post.text) {
                 faults.push(format!("losing: Ann has {} only otherwise", post.text));
             }

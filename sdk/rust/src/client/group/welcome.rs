@@ -187,6 +187,15 @@ impl GroupDriver<'_> {
             {
                 read = self.catch_up(welcome.seq).await;
             }
+            // A gateway that lacks this Welcome's commit takes a member of a lost branch for a stranger. Joining asks a quorum.
+            if welcome.seq > 0 && !was_used && self.record()?.only_way_in().is_some() {
+                read = read.or_else(|error| match error {
+                    Error::Call(call) if call.reason == Some(Reason::PermissionDenied) && call.is_final() => {
+                        Ok(())
+                    }
+                    error => Err(error),
+                });
+            }
             is_past &= !read.as_ref().is_err_and(Error::is_out_of_place);
             if !self.needs_welcome(read)? {
                 let leaves = match welcome.seq {

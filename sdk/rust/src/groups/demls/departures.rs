@@ -16,7 +16,7 @@ use super::work::BranchWork;
 use crate::{
     error::Error,
     model::MemberId,
-    store::{backlogs, changes},
+    store::{Rank, backlogs, changes, history},
 };
 
 impl BranchWork<'_> {
@@ -67,6 +67,16 @@ impl BranchWork<'_> {
             );
             self.fork.too_old_removals.extend(removed);
         }
+    }
+
+    /// This client never enters the log, so it cannot tell whether a ban there has voided what it wrote on its branch.
+    pub(crate) fn doubt_own_messages(&self) -> Result<(), Error> {
+        let Some(welcome) = self.fork.welcome else { return Ok(()) };
+        Ok(history::doubt_own(
+            self.db,
+            &self.group,
+            Rank::after(self.record.message_number(welcome.fork_seq)),
+        )?)
     }
 
     /// The gateway that has reported a device's message knows better than the removal whether the device was revoked.
