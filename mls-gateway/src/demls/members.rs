@@ -185,8 +185,15 @@ impl Group {
         if self.is_member_after(client, &state).await? {
             return Ok(true);
         }
+        if entry.content.kind() == EntryKind::Application {
+            return Ok(false);
+        }
+        // Somebody who has joined since the fork cannot judge the branch.
+        let Some((fork, _)) = self.position(&*self.core.lock().await, entry.parent)? else {
+            return Ok(false);
+        };
         let is_member =
             |roster: Arc<Replica>| roster.tree().device_of(client).is_some_and(|of| !roster.excludes(of));
-        Ok(entry.content.kind() != EntryKind::Application && self.roster().await?.is_some_and(is_member))
+        Ok(self.is_in(client, &[fork]).await? && self.roster().await?.is_some_and(is_member))
     }
 }

@@ -74,6 +74,12 @@ pub struct ForkRecord {
     /// Members whom a decision removes that is too old for this client's roster.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) too_old_removals: BTreeSet<MemberId>,
+    /// Whether this client has read an invitation or a permission that is too old for its roster, and the log is not stable since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_grants: bool,
+    /// The people who were invited meanwhile. The roster may refuse that wrongly, so only the gateway's list makes their leaves due.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unjudged_invitees: BTreeSet<MemberId>,
     /// Own removals that the log has recorded, and that this client's roster cannot judge. A gateway knows whether they count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unjudged: Vec<UnjudgedRemoval>,

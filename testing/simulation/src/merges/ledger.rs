@@ -395,7 +395,9 @@ impl View<'_> {
         let is_ruled_out = |index: usize, value: Value| {
             writers(knows.sure & certain).any(|(other, decision, other_value)| {
                 let prevails = register != Register::Name && other_value < value;
-                has(decision.knew.sure, index)
+                // A removal takes away a role, and lifts no ban.
+                let keeps_ban = value == Value::Banned && !matches!(decision.change, Change::SetRole(..));
+                has(decision.knew.sure, index) && !keeps_ban
                     || prevails && !ledger.may_be_replaced(other, register, knows.maybe)
             })
         };

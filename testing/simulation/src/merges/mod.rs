@@ -152,7 +152,7 @@ impl History<'_> {
             _ => {}
         }
         self.settle(QUIET).await?;
-        self.crews.iter_mut().for_each(|crew| crew.check_statuses(label));
+        self.crews.iter_mut().for_each(|crew| crew.check_statuses(label, &self.evicted));
         Ok(())
     }
 

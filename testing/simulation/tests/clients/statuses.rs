@@ -86,19 +86,24 @@ fn an_app_is_told_when_a_branch_removes_its_device() {
 
 #[test]
 fn a_member_who_leaves_after_a_removal_on_a_branch_is_out_although_that_is_refused() {
-    simulate_with_a_site(async |service| {
-        let story = Story::with_two_devices(service, false).await;
-        let [ann, _, dee, eve, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
-        dee.remove(&["eve"]).await.unwrap();
-        story.finish(&[EVE]).await;
-        eve.leave().await.unwrap();
-        assert_eq!(status(eve), (GroupStatus::Removed, true));
-        ann.remove(&["dee"]).await.unwrap();
-        story.reconnect().await;
-        for member in [EVE, ANN, EVE, ANN, EVE] {
-            story.run(member).await;
-        }
-        assert!(!ann.state().unwrap().members.contains(&"eve".to_owned()));
-        assert_eq!(status(eve), (GroupStatus::Left, false));
-    });
+    for has_queued_post in [false, true] {
+        simulate_with_a_site(async |service| {
+            let story = Story::with_two_devices(service, false).await;
+            let [ann, _, dee, eve, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+            dee.remove(&["eve"]).await.unwrap();
+            story.finish(&[EVE]).await;
+            if has_queued_post {
+                eve.post("too late").await.unwrap();
+            }
+            eve.leave().await.unwrap();
+            assert_eq!(status(eve), (GroupStatus::Removed, true));
+            ann.remove(&["dee"]).await.unwrap();
+            story.reconnect().await;
+            for member in [EVE, ANN, EVE, ANN, EVE] {
+                story.run(member).await;
+            }
+            assert!(!ann.state().unwrap().members.contains(&"eve".to_owned()));
+            assert_eq!(status(eve), (GroupStatus::Left, false));
+        });
+    }
 }

@@ -11,8 +11,8 @@ use crate::{
     client::{Client, Retries, Scope, Update, UpdateEvent},
     error::Error,
     groups::common::work::{Base, Work},
-    intents::Action,
-    store::{Status, account, conversations, groups, timeline},
+    intents::{Action, Origin},
+    store::{GroupRecord, Status, account, conversations, groups, timeline},
 };
 
 /// Stands for the position of a record that cannot be read. The device then never joins the group again without an invitation.
@@ -83,9 +83,17 @@ impl GroupDriver<'_> {
         let asked = self.ask_to_leave().await;
         let is_denied =
             matches!(&asked, Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied));
-        // A client that has been a member only on a branch can read nothing once it is removed there.
-        if is_denied && self.record().is_ok_and(|record| record.leaving && is_on_branch(&record)) {
-            return Ok(());
+        // A client that has been a member only on a branch can read nothing once it is removed there. Any other has to ask again if the log
+        // refuses that removal.
+        let waits = |of: GroupRecord| (of.leaving && is_on_branch(&of)) || of.exclusion().is_some();
+        if is_denied && self.record().is_ok_and(waits) {
+            return self.with(|work| {
+                // A call that is denied before its proposal is made has been cancelled.
+                if !work.is_leaving() {
+                    work.push_intents(Origin::User, false, vec![Action::Leave]);
+                }
+                Ok(())
+            });
         }
         match self.unless_removed(asked).await {
             Err(error) if is_dead_end(&error) => self.leave_alone(error),

@@ -38,8 +38,10 @@ impl BranchWork<'_> {
             // Then nobody else can add those who remain.
             let is_stranded = !log.awaited().is_empty()
                 && devices(mls).all(|(leaf, device)| log.excludes(&device) || is_leaving(leaf));
-            let (excluded, admitted): (Vec<_>, Vec<_>) =
-                devices(mls).partition(|(_, device)| !is_stranded && outlook.excludes(device));
+            let is_unjudged =
+                |of: &Device| self.fork.unjudged_invitees.contains(&MemberId(of.person().as_bytes().into()));
+            let (excluded, admitted): (Vec<_>, Vec<_>) = devices(mls)
+                .partition(|(_, device)| !is_stranded && outlook.excludes(device) && !is_unjudged(device));
             if (self.record.leaving && !is_stranded)
                 || excluded.iter().any(|(leaf, _)| *leaf == mls.own_leaf_index())
             {

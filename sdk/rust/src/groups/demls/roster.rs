@@ -7,7 +7,8 @@ use group_log::{
     ClientId, Content, EntryId, StateId, flags,
     fork::BranchEntry,
     merge::{
-        Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Person, Replica, Seen, Tree,
+        Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Person, Purpose, Replica,
+        Seen, Tree,
     },
 };
 use openmls::prelude::MlsGroup;
@@ -155,7 +156,33 @@ impl BranchWork<'_> {
         Ok(excluded.map(|device| InheritedRemoval { member: MemberId::from(device.client()) }).collect())
     }
 
+    fn note_unjudged_invitees(&mut self, handshake: &Handshake) {
+        let (Some(log), Purpose::Decision { statement, .. }) = (self.decided_roster(), &handshake.purpose)
+        else {
+            return;
+        };
+        let is_too_old = log.roster().is_too_old(&statement.seen);
+        // With private handshakes no gateway lists a removed leaf.
+        self.fork.lacks_grants |=
+            is_too_old && statement.acts.iter().any(Act::allows) && !self.record.has_unverified_leaves();
+        let id = |person: &Person| MemberId(person.as_bytes().into());
+        for act in &statement.acts {
+            match act {
+                Act::Invite(person)
+                    if self.fork.lacks_grants
+                        && self.fork.unjudged_invitees.len() < MAX_UNDECIDED_HANDSHAKES =>
+                {
+                    self.fork.unjudged_invitees.insert(id(person));
+                }
+                Act::Remove(person) | Act::Ban(person) => _ = self.fork.unjudged_invitees.remove(&id(person)),
+                Act::Exclude(device) => _ = self.fork.unjudged_invitees.remove(&id(device.person())),
+                _ => {}
+            }
+        }
+    }
+
     fn queue_handshake(&mut self, handshake: Handshake) {
+        self.note_unjudged_invitees(&handshake);
         self.note_too_old_removals(&handshake);
         let anchor = self.anchor(&handshake.parent);
         let is_decided =
@@ -325,6 +352,7 @@ impl BranchWork<'_> {
                     .iter()
                     .all(|of| !outlook.awaited().contains(of) || outlook.tree().devices.contains(of))
         });
+        self.fork.lacks_grants &= self.undecided_handshakes().count() > 0;
         if self.decided_roster().is_some_and(|log| log.roster().stored_registers() > MAX_OBSOLETE_REGISTERS)
             && let Some(Merged { log, .. }) = self.edit_roster()
         {
