@@ -83,7 +83,7 @@ impl Registration {
         match self.seat {
             Seat::Out if self.is_wanted => Duty::Register,
             // An evicted site still has a backlog to report.
-            Seat::In(_) if self.is_site && self.was_passed => Duty::Register,
+            Seat::In(_) if self.was_passed && (self.is_site || self.is_wanted) => Duty::Register,
             Seat::In(number) | Seat::Leaving(number) if self.is_covered && may_acknowledge => {
                 Duty::Acknowledge(number)
             }

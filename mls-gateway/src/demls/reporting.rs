@@ -115,7 +115,7 @@ impl Reporter<'_> {
         }
         let is_site = self.group.is_site();
         // `Stable` never passes a gateway that is registered.
-        let was_passed = is_site && (is_evicted || self.group.rows.fork()?.stable > promise.position);
+        let was_passed = is_evicted || (is_site && self.group.rows.fork()?.stable > promise.position);
         let (seat, is_wanted) = (promise.seat, self.group.usage.is_wanted());
         let registration =
             match (Registration { seat, mode, is_site, is_wanted, was_passed, is_covered }).duty() {
@@ -199,7 +199,10 @@ impl Reporter<'_> {
                     "this gateway was evicted from a group; it will register again when the group is next used"
                 );
                 let mut core = self.group.core.lock().await;
-                if self.group.is_site() && matches!(core.promise.seat, Seat::In(_)) {
+                // It can still fork if the connection ends before the new registration.
+                if (self.group.is_site() || self.group.usage.is_wanted())
+                    && matches!(core.promise.seat, Seat::In(_))
+                {
                     core.is_evicted = true;
                     return Ok(());
                 }

@@ -15,16 +15,14 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
+/// A replica of version 1 lacks the doubts at its end.
+const REPLICA_VERSION: u8 = 2;
 
 type Decoded<T> = Result<T, DecodeError>;
 
 pub(super) trait Stored: Sized {
     fn write(&self, writer: Writer) -> Writer;
     fn read(reader: &mut Reader<'_>) -> Decoded<Self>;
-}
-
-fn encode(value: &impl Stored) -> Vec<u8> {
-    value.write(Writer::new(VERSION)).finish()
 }
 
 fn decode<T: Stored>(what: &'static str, bytes: &[u8]) -> Decoded<T> {
@@ -36,19 +34,25 @@ fn decode<T: Stored>(what: &'static str, bytes: &[u8]) -> Decoded<T> {
 impl Replica {
     /// Encodes the replica of a log for storage.
     pub fn encode(&self) -> Vec<u8> {
-        encode(self)
+        self.fold.roster.doubts.write(self.write(Writer::new(REPLICA_VERSION))).finish()
     }
 
     /// Decodes the output of [`Replica::encode`].
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
-        decode("roster", bytes)
+        if bytes.first() == Some(&VERSION) {
+            return decode("roster", bytes);
+        }
+        let mut reader = Reader::new("roster", REPLICA_VERSION, bytes)?;
+        let mut replica = Replica::read(&mut reader)?;
+        replica.fold.roster.doubts = Stored::read(&mut reader)?;
+        reader.finish("roster").map(|()| replica)
     }
 }
 
 impl Handshake {
     /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
-        encode(self)
+        self.write(Writer::new(VERSION)).finish()
     }
 
     /// Decodes the output of [`Handshake::encode`].

@@ -10,12 +10,14 @@
 //! fold over its queue, in a [`Provisional`] roster.
 //!
 //! Members then [repair](Roster::repair) the [`Tree`]. A repair is no decision, so the roster does not depend on
-//! when members run. Only a replica that has missed a decision [follows](Roster::follow) its repair.
+//! when members run. Only a replica that has missed a decision [follows](Roster::follow) its repair,
+//! and it leaves to others the removals that it [doubts](Roster::doubts_exclusion_of).
 //!
 //! Gateways and clients each keep a [`Replica`], into which they fold every [`Handshake`].
 
 mod codec;
 mod decision;
+mod doubt;
 mod handshake;
 mod notice;
 mod provisional;

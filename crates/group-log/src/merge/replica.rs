@@ -326,6 +326,12 @@ impl Replica {
         let acts = if is_repeated { BTreeSet::new() } else { statement.acts.clone() };
         let is_retired = match outcome {
             Outcome::Lost(AuthorDevice::Retired) => true,
+            // A member who has read the leave may have carried it out before the log has it.
+            Outcome::Lost(AuthorDevice::Unknown)
+                if handshake.is_commit && acts.iter().eq([&Act::Remove(author.person().clone())]) =>
+            {
+                false
+            }
             // A person who is out gets the more telling refusal.
             Outcome::Lost(AuthorDevice::Unknown) => {
                 self.roster().admits(author)
@@ -367,7 +373,8 @@ impl Replica {
             && self.has_returned_on_branch(device.person());
         let is_later =
             |write: &Write| !write.is_in(seen) && (has_old_leaf || write.entry.is_none_or(is_canonical));
-        value.allows && value.writes.iter().any(is_later)
+        // While an invitation that it has seen still holds, the membership is the same.
+        value.allows && value.writes.iter().any(is_later) && !value.writes.iter().any(|of| of.is_in(seen))
     }
 
     /// The decisions that a handshake builds on. Its author has seen their result, even if it joined after them.

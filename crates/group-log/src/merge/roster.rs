@@ -24,6 +24,8 @@ pub struct Roster {
     pub(super) registers: BTreeMap<Register, Value>,
     /// Writes up to this sequence number may be unknown.
     pub(super) horizon: u64,
+    /// The registers that may be yes in a roster that has every decision.
+    pub(super) doubts: BTreeSet<Register>,
     /// The members, each with their place in [`Roster::people`].
     members: BTreeMap<Person, u64>,
     // These are indexes of the fields above.
@@ -40,6 +42,7 @@ impl Roster {
         let mut roster = Roster {
             registers: BTreeMap::new(),
             horizon: seq,
+            doubts: BTreeSet::new(),
             members: BTreeMap::new(),
             by_place: BTreeMap::new(),
             excluded: BTreeSet::new(),
@@ -93,40 +96,47 @@ impl Roster {
     /// log, but may have seen a branch that loses.
     pub fn merge(&mut self, seq: u64, decision: &Decision) -> Vec<Notice> {
         let Decision { entry, author, acts, seen } = decision;
-        let check = |act| {
-            if self.is_too_old(seen) { Err(Refusal::TooOld) } else { self.check_authority(author, act) }
-        };
         // Before any act takes effect, so that an admin can hand over and step down in one commit.
-        let authority: Vec<_> = acts.iter().map(check).collect();
+        let authority: Vec<_> = acts.iter().map(|act| self.check_authority(author, act)).collect();
         let mut notices = Vec::new();
         for (act, authority) in acts.iter().zip(authority) {
-            if let Err(reason) = authority.and_then(|()| self.check_target(act)) {
-                notices.push(Notice::Refused { entry: *entry, act: act.clone(), reason });
-                if reason == Refusal::TooOld {
+            let verdict = authority.and_then(|()| self.check_target(act));
+            let refused = |reason| Notice::Refused { entry: *entry, act: act.clone(), reason };
+            match verdict {
+                _ if self.is_too_old(seen) => {
+                    notices.push(refused(Refusal::TooOld));
                     self.watch(seq, decision, act);
-                    continue;
                 }
-                // A site may have repaired the tree for this act.
-                for register in act.registers() {
-                    let mut value = self.value(&register);
-                    value.decided = seq;
-                    self.registers.insert(register, value);
+                Err(reason) => {
+                    notices.push(refused(reason));
+                    // A site may have repaired the tree for this act.
+                    for register in act.registers() {
+                        let mut value = self.value(&register);
+                        value.decided = seq;
+                        self.registers.insert(register, value);
+                    }
                 }
-                continue;
+                Ok(()) => notices.extend(self.apply(seq, decision, act)),
             }
-            if act.needs_roles() {
-                self.start_roles();
-            }
-            for register in act.registers() {
-                let mut value = self.value(&register);
-                value.decided = seq;
-                for entry in value.write(Write { entry: Some(*entry), seq }, act.allows(), seen) {
-                    notices.push(Notice::Overridden { entry, act: register.allowing_act() });
-                }
-                self.set(register, value);
-            }
+            self.weigh(decision, act, verdict);
         }
         notices.extend(self.name_heir(seq).map(Notice::Heir));
+        notices
+    }
+
+    fn apply(&mut self, seq: u64, Decision { entry, seen, .. }: &Decision, act: &Act) -> Vec<Notice> {
+        if act.needs_roles() {
+            self.start_roles();
+        }
+        let mut notices = Vec::new();
+        for register in act.registers() {
+            let mut value = self.value(&register);
+            value.decided = seq;
+            for entry in value.write(Write { entry: Some(*entry), seq }, act.allows(), seen) {
+                notices.push(Notice::Overridden { entry, act: register.allowing_act() });
+            }
+            self.set(register, value);
+        }
         notices
     }
 
@@ -185,6 +195,10 @@ impl Roster {
                         .filter(|_| value.allows)
                         .map(overridden),
                 );
+                // The decision that this roster has missed may have been undone by another.
+                if !act.allows() && matches!(register, Register::Member(_)) {
+                    self.doubt(register.clone());
+                }
                 self.replace(register, position, act.allows());
             }
         }
@@ -242,6 +256,7 @@ impl Roster {
         for (seq, register) in obsolete {
             self.horizon = self.horizon.max(seq);
             self.registers.remove(&register);
+            self.doubts.remove(&register);
             if let Register::Device(device) = register {
                 self.excluded.remove(&device);
             }

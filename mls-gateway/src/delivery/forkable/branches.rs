@@ -38,7 +38,8 @@ impl Delivery {
             let Some(found) = found else { continue };
             let size = found.entry.size();
             let found = branch_event(found);
-            if !group.shows(self, client, &found).await? {
+            // A member cannot read past a mark without its entries, whoever the rest of their branch has removed.
+            if !group.copy.is_dead(&id)? && !group.shows(self, client, &found).await? {
                 continue;
             }
             bytes += size;

@@ -50,7 +50,10 @@ pub struct ForkRecord {
     /// Which undecided entries a gateway is known to have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) uploaded: Option<Uploaded>,
-    /// The newest arrival number of an own entry that a gateway has lacked. Another gateway has accepted it, and may report it.
+    /// The gateway that has last named itself.
+    #[serde(default, with = "hexed", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) gateway: Vec<u8>,
+    /// Another gateway may have accepted the own entries up to this arrival number, and may report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) moved_up_to: Option<u64>,
     /// The next message waits for a commit that lists the undecided messages up to this arrival number.
@@ -74,12 +77,6 @@ pub struct ForkRecord {
     /// Members whom a decision removes that is too old for this client's roster.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) too_old_removals: BTreeSet<MemberId>,
-    /// Whether this client has read an invitation or a permission that is too old for its roster, and the log is not stable since.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) lacks_grants: bool,
-    /// The people who were invited meanwhile. The roster may refuse that wrongly, so only the gateway's list makes their leaves due.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) unjudged_invitees: BTreeSet<MemberId>,
     /// Own removals that the log has recorded, and that this client's roster cannot judge. A gateway knows whether they count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unjudged: Vec<UnjudgedRemoval>,
@@ -251,6 +248,14 @@ impl ForkRecord {
     /// A position in the log covers the handshake from now on.
     pub(crate) fn note_recorded_decision(&mut self, id: &EntryId) {
         self.seen.retain(|seen| seen.0 != id.0);
+    }
+
+    /// A gateway has answered with this id. If it is a new one, other members may have brought it this client's entries.
+    pub(crate) fn note_gateway(&mut self, id: [u8; 16]) {
+        let before = std::mem::replace(&mut self.gateway, id.into());
+        if !before.is_empty() && before != id {
+            self.moved_up_to = Some(self.arrivals);
+        }
     }
 
     /// The Welcome that has let this client in, while that has happened on a branch only.

@@ -10,7 +10,7 @@ const APPLICATION_ID: i32 = 0x4343_4454;
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
 ///
 /// A script has to take the same time for any history. Those up to version 13 do not, so [`migration`](super::migration) runs them on empty tables.
-pub(super) const VERSIONS: [&str; 20] = [
+pub(super) const VERSIONS: [&str; 21] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -448,6 +448,9 @@ pub(super) const VERSIONS: [&str; 20] = [
     "
     -- An own message that has its position, although this device has read no entry in which the others could decrypt it.
     ALTER TABLE messages ADD COLUMN is_unconfirmed INTEGER NOT NULL DEFAULT 0;
+    ",
+    "
+    -- Rosters are written with version 2 of their encoding.
     ",
 ];
 

@@ -275,7 +275,10 @@ impl Ledger {
         let end = self.at(Place::Shore);
         let reported = self.among(Set::MAX).filter(|(_, decision)| decision.behind != 0);
         let refused = reported.fold(0, |refused, (index, decision)| {
-            let knows = Knowledge { sure: decision.behind, maybe: self.not_after(index, Set::MAX) };
+            // A name is a message, and is reported behind the later changes too.
+            let is_name = matches!(decision.change, Change::Rename(_));
+            let maybe = if is_name { !bit(index) } else { self.not_after(index, Set::MAX) };
+            let knows = Knowledge { sure: decision.behind, maybe };
             let permits = View { knows, refused, ..end }.permits(decision.author, decision.change);
             refused | Set::from(permits == Some(false)) << index
         });

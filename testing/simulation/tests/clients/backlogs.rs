@@ -364,6 +364,15 @@ fn what_an_invitee_has_done_aboard_counts_if_it_signs_out_ashore() {
 
 #[test]
 fn a_sign_out_at_a_disconnected_site_waits_for_what_the_device_has_written_elsewhere() {
+    sign_out_at_a_second_site(false);
+}
+
+#[test]
+fn a_sign_out_at_a_disconnected_site_also_waits_if_another_member_has_brought_the_messages() {
+    sign_out_at_a_second_site(true);
+}
+
+fn sign_out_at_a_second_site(is_brought: bool) {
     simulate_with_a_site(async |service| {
         let story = Story::with_two_devices(service, false).await;
         let ([ann, .., phone, _], device) = (&handles(&story.members, &story.id)[..], &story.members[BOB])
@@ -375,6 +384,14 @@ fn a_sign_out_at_a_disconnected_site_waits_for_what_the_device_has_written_elsew
         story.finish(&[BOB]).await;
         cut(service, &[0, 1, 2]).await;
         say(phone, "report").await;
+        if is_brought {
+            story.finish(&[BOB]).await;
+            for gateway in [SHIP - 1, SHIP] {
+                story.members[EVE].move_to(gateway);
+                story.run(EVE).await;
+            }
+            assert!(shows(&handles(&story.members, &story.id)[EVE], "report"));
+        }
         device.move_to(SHIP);
         device.transport.faults().lose_uploads = true;
         let refusal = device.sign_out().await.unwrap_err();

@@ -1,6 +1,7 @@
 //! The roster's fold, against a reference that knows the whole causal history.
 
 mod invariants;
+mod late;
 mod limits;
 mod reference;
 mod repairs;

@@ -30,6 +30,7 @@ const STORIES: &[(&str, &str)] = &[
     ("ship dee +fay; shore ann +fay", "bob/1 bob/2 fay/1 fay/2"),
     ("ship dee +fay; shore ann +fay; shore ann -fay/2", "bob/1 bob/2 fay/1"),
     ("ship dee +fay; shore ann +fay; shore ann -fay", "bob/1 bob/2"),
+    ("ship dee +fay; shore ann +fay; ship fay/1 -fay/2; ship fay/1 leaves", "bob/1 bob/2"),
     ("ship dee -bob; shore ann -dee; shore ann +dee", ""),
     ("ship dee +fay; contact; shore ann repairs; shore ann -fay/2", "bob/1 bob/2 fay/1"),
     ("ship eve -bob; ship dee +bob; contact; shore ann repairs; shore ann -bob", ""),
@@ -52,7 +53,7 @@ const STORIES: &[(&str, &str)] = &[
     ),
 ];
 
-fn device(name: &str) -> Device {
+pub(super) fn device(name: &str) -> Device {
     Device::with_key(ClientId::new(name.replace('/', ";device=")).unwrap(), name.as_bytes())
 }
 
@@ -70,11 +71,15 @@ fn message(authenticated_data: &[u8]) -> Vec<u8> {
 }
 
 #[derive(Clone)]
-struct Side {
+pub(super) struct Side {
     state: StateId,
-    tree: Tree,
+    pub(super) tree: Tree,
     /// The roster of the log as this side has read it.
-    log: Replica,
+    pub(super) log: Replica,
+    /// The same for a member who has joined at each commit.
+    pub(super) late: Vec<Replica>,
+    /// The log has refused a removal, or an invitation of somebody who is invited anyway.
+    pub(super) has_misleading_refusal: bool,
     position: u64,
     anchor: u64,
     /// Each with the tree after it.
@@ -82,16 +87,28 @@ struct Side {
 }
 
 impl Side {
-    fn outlook(&self) -> Replica {
-        self.log.with_queue(
-            self.position,
-            self.queue.iter().map(|(handshake, _)| (handshake, self.anchor)),
-            None,
-        )
+    pub(super) fn start() -> Self {
+        let tree = Tree {
+            devices: ["ann", "dee", "eve", "bob"].into_iter().flat_map(devices).collect(),
+            roles: None,
+        };
+        let (log, state) = (Replica::new(1, tree.clone()), StateId([0; 32]));
+        let (late, queue) = Default::default();
+        Side { state, tree, log, late, has_misleading_refusal: false, position: 1, anchor: 1, queue }
     }
 
-    fn act(&mut self, id: u8, author: &str, step: &str) {
-        let (author, outlook, mut after) = (device(author), self.outlook(), self.tree.clone());
+    pub(super) fn outlook(&self, log: &Replica) -> Replica {
+        log.with_queue(self.position, self.queue.iter().map(|(handshake, _)| (handshake, self.anchor)), None)
+    }
+
+    /// The log records the queue of a ship, which then reads the log.
+    pub(super) fn meet(&mut self, ship: &mut Side) {
+        self.record(std::mem::take(&mut ship.queue), ship.anchor);
+        *ship = self.clone();
+    }
+
+    pub(super) fn act(&mut self, id: u8, author: &str, step: &str) {
+        let (author, outlook, mut after) = (device(author), self.outlook(&self.log), self.tree.clone());
         let (place, mut acts) = ((EntryId([id; 32]), self.state, self.anchor), BTreeSet::new());
         match step.split_at(1) {
             ("+", name) => {
@@ -142,8 +159,18 @@ impl Side {
                 (true, false) => (self.anchor, Outcome::Proposed),
                 (true, true) => (std::mem::replace(&mut self.anchor, self.position), Outcome::Won(&after)),
             };
-            self.log.record(self.position, seq, &handshake, outcome);
+            for notice in self.log.record(self.position, seq, &handshake, outcome) {
+                if let Notice::Refused { act, .. } = notice {
+                    self.has_misleading_refusal |=
+                        !act.allows() || (matches!(act, Act::Invite(_)) && self.log.holds(&act));
+                }
+            }
+            for late in &mut self.late {
+                late.record(self.position, seq, &handshake, outcome);
+                *late = Replica::decode(&late.encode()).unwrap();
+            }
             if wins && handshake.is_commit {
+                self.late.push(Replica::new(self.position, after.clone()));
                 self.state = handshake.entry.as_state();
             }
             let stored = self.log.encode();
@@ -153,7 +180,7 @@ impl Side {
         self.tree = self.log.tree().clone();
     }
 
-    fn act_in_log(&mut self, id: u8, author: &str, step: &str) {
+    pub(super) fn act_in_log(&mut self, id: u8, author: &str, step: &str) {
         self.act(id, author, step);
         let queue = std::mem::take(&mut self.queue);
         self.record(queue, self.anchor);
@@ -161,10 +188,7 @@ impl Side {
 }
 
 fn play(story: &str, rotates: bool) -> Side {
-    let tree =
-        Tree { devices: ["ann", "dee", "eve", "bob"].into_iter().flat_map(devices).collect(), roles: None };
-    let log = Replica::new(1, tree.clone());
-    let mut shore = Side { state: StateId([0; 32]), tree, log, position: 1, anchor: 1, queue: Vec::new() };
+    let mut shore = Side::start();
     let mut ship = shore.clone();
     for (id, step) in (1..).zip(story.split("; ").chain(["contact", "shore ann repairs"])) {
         match step.split(' ').collect::<Vec<_>>()[..] {
@@ -174,8 +198,7 @@ fn play(story: &str, rotates: bool) -> Side {
                 if rotates {
                     shore.act_in_log(id, "ann", "rotates");
                 }
-                shore.record(ship.queue, ship.anchor);
-                ship = shore.clone();
+                shore.meet(&mut ship);
             }
         }
     }

@@ -29,7 +29,7 @@ use crate::{
     limits::{BRANCH_IDS, CALL_TIMEOUT, FOLLOW_BATCH_ENTRIES, KNOWN_BESIDE_CURSOR, KNOWN_BRANCH_ENTRIES},
     model::CallError,
     runtime::{Instant, timeout},
-    store::{Delivered, Durability, GroupRecord, Status, branch_entries},
+    store::{BranchWelcome, Delivered, Durability, GroupRecord, Status, branch_entries},
     transport::CallStream,
 };
 
@@ -82,13 +82,13 @@ struct Progress {
     membership: Option<Membership>,
 }
 
-/// The epoch in which this client has joined, and its last Welcome from a branch, because branches share epochs.
-type Membership = (u64, Option<[u8; 32]>);
+/// The epoch in which this client has joined, and its last Welcome from a branch, because branches and the log share epochs.
+type Membership = (u64, Option<BranchWelcome>);
 
 /// Changes whenever this client gets a state other than by following. Entries that a subscription has skipped
 /// may be readable then.
 fn membership(record: &GroupRecord) -> Option<Membership> {
-    let welcome = record.fork.as_ref().and_then(|fork| fork.welcome).map(|welcome| welcome.state);
+    let welcome = record.fork.as_ref().and_then(|fork| fork.welcome);
     (record.status == Status::Active).then_some((record.joined_epoch, welcome))
 }
 
@@ -262,6 +262,7 @@ impl GroupDriver<'_> {
             .all(|(entry, _)| entry.author == *me && matches!(entry.content, Content::Application { .. }));
         self.with_durability(durability(are_own_messages), |work| {
             let work = work.branching()?;
+            gateway.into_iter().for_each(|id| work.fork.note_gateway(id));
             for (entry, encoded) in &entries {
                 demls::learn(work, entry, encoded, me)?;
             }

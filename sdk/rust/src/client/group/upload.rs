@@ -102,6 +102,11 @@ impl GroupDriver<'_> {
             // Even an empty offer returns the gateway's id.
             let answer = self.offer(page.iter().map(|entry| entry.id)).await?;
             let gateway = answer.gateway_id[..].try_into().ok();
+            if let Some(id) = gateway
+                && self.record()?.fork.is_some_and(|fork| fork.gateway != id)
+            {
+                self.with_record(|record| record.fork.iter_mut().for_each(|fork| fork.note_gateway(id)))?;
+            }
             if uploaded.take().is_some_and(|uploaded| Some(uploaded.gateway) != gateway) {
                 after = 0;
                 continue;

@@ -150,7 +150,7 @@ impl BranchWork<'_> {
         let (own, unread) = (own.ids(), self.removed_by_unread_decisions());
         let is_unrepaired = |device: &Device| {
             let id = device.client().as_bytes();
-            match outlook.excludes(device) {
+            match self.must_remove(&outlook, device) {
                 true => own.contains(id) || !log.excludes(device),
                 false => own.contains(id) && unread.contains(id) && !outlook.awaited().contains(device),
             }

@@ -122,7 +122,11 @@ impl BranchWork<'_> {
         let judgement = match self.roster(Some(head))? {
             Some(members) => {
                 let roles = self.look_at(&head, roles::of)?;
-                let has_newcomer = |readers: Roster| members.since(&readers).next().is_some();
+                // Without a valid name this client has told nothing to those whom it has added further on.
+                let ahead = self.roster(self.fork.current().filter(|_| self.record.name.is_none()))?;
+                let has_newcomer = |readers: Roster| {
+                    ahead.iter().chain([&members]).any(|of| of.since(&readers).next().is_some())
+                };
                 let is_permitted = self.may_name_at_head(sender, &members, roles.as_ref());
                 let may_retell = self.may_name_at_head(me.as_bytes(), &members, roles.as_ref());
                 // Not all members can read a late name, so it counts only through somebody who may resend it.

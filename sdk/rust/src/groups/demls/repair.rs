@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use group_log::{
     ClientId,
-    merge::{AuthorDevice, Device, Person, Replica},
+    merge::{Act, AuthorDevice, Device, Person, Purpose, Replica},
 };
 use openmls::prelude::{LeafNodeIndex, MlsGroup};
 
@@ -33,15 +33,15 @@ impl BranchWork<'_> {
         };
         let owed = self.fork.owed.iter().filter(|_| current == self.record.state_id());
         let owed: BTreeSet<_> = owed.map(|owed| &owed.member.0[..]).collect();
+        // A decision in a gap may have undone a removal. The gateway's list has the leaves that are still due.
+        let may_remove = self.record.has_unverified_leaves() || self.has_folded_up_to(&current);
         self.look_at(&current, |mls| {
             let is_leaving = |leaf| self.record.leaving && leaf == mls.own_leaf_index();
             // Then nobody else can add those who remain.
             let is_stranded = !log.awaited().is_empty()
                 && devices(mls).all(|(leaf, device)| log.excludes(&device) || is_leaving(leaf));
-            let is_unjudged =
-                |of: &Device| self.fork.unjudged_invitees.contains(&MemberId(of.person().as_bytes().into()));
             let (excluded, admitted): (Vec<_>, Vec<_>) = devices(mls)
-                .partition(|(_, device)| !is_stranded && outlook.excludes(device) && !is_unjudged(device));
+                .partition(|(_, device)| may_remove && !is_stranded && self.must_remove(&outlook, device));
             if (self.record.leaving && !is_stranded)
                 || excluded.iter().any(|(leaf, _)| *leaf == mls.own_leaf_index())
             {
@@ -104,9 +104,20 @@ impl BranchWork<'_> {
             self.nodes.values().any(|node| node.verdict.is_none() && self.removes_own_leaf(node, &current));
         let is_out = outlook.excludes(&own)
             || (is_removed && !self.record.has_new_leaf)
+            || self.has_unjudged_removal(&outlook, &own)
             || (is_owed && !outlook.awaits(own.client()));
         let has_left = outlook.has_left(own.person());
         Ok(is_out.then_some(if has_left { LeftReason::Left } else { LeftReason::RemovedUnseen }))
+    }
+
+    /// Whether the newest undecided act about a device removes it, and is too old for the roster.
+    fn has_unjudged_removal(&self, roster: &Replica, device: &Device) -> bool {
+        let is_about = |act: &Act| act.removes(device) || *act == Act::Invite(device.person().clone());
+        let newest = self.undecided_handshakes().filter(|of| of.acts().any(is_about)).last();
+        newest.is_some_and(|newest| {
+            matches!(&newest.purpose, Purpose::Decision { statement, .. } if roster.roster().is_too_old(&statement.seen))
+                && newest.acts().any(|act| act.removes(device))
+        })
     }
 
     /// Whether the roles let this client remove the excluded leaves. Otherwise the gateway has to list them as due.

@@ -7,8 +7,7 @@ use group_log::{
     ClientId, Content, EntryId, StateId, flags,
     fork::BranchEntry,
     merge::{
-        Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Person, Purpose, Replica,
-        Seen, Tree,
+        Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Person, Replica, Seen, Tree,
     },
 };
 use openmls::prelude::MlsGroup;
@@ -34,6 +33,11 @@ fn only_rotates_keys(message: &[u8], before: &Tree, after: &Tree) -> bool {
 /// The id of a handshake that prevails over all that have not seen it.
 fn restriction(handshake: &Handshake) -> Option<EntryId> {
     handshake.acts().any(|act| !act.allows()).then_some(handshake.entry)
+}
+
+/// Whether a replica has started from a Welcome on a branch, and not from the log.
+fn is_of_welcome(log: &Replica) -> bool {
+    !log.roster().is_too_old(&Seen::default())
 }
 
 impl BranchWork<'_> {
@@ -135,9 +139,8 @@ impl BranchWork<'_> {
         // They have made the owed removals. A leaf with the same index and name is a new one.
         self.fork.owed.clear();
         // A roster that has followed the log lacks their decisions, even if they have led back to the same tree.
-        let is_of_welcome = |log: &&Replica| !log.roster().is_too_old(&Seen::default());
         if let Some(tree) = self.look_if_held(state, tree_of)?
-            && self.decided_roster().filter(is_of_welcome).is_none_or(|log| *log.tree() != tree)
+            && self.decided_roster().filter(|log| is_of_welcome(log)).is_none_or(|log| *log.tree() != tree)
         {
             self.restart_roster(seq, tree);
         }
@@ -151,38 +154,31 @@ impl BranchWork<'_> {
         let me = timeline::own_id(self.db)?;
         let returning = Person::named(&me).filter(|own| !outlook.holds(&Act::Invite(own.clone())));
         let is_back = |of: &Device| of.client().as_bytes() == me || Some(of.person()) == returning.as_ref();
-        let excluded =
-            outlook.tree().devices.iter().filter(|device| outlook.excludes(device) && !is_back(device));
+        let excluded = outlook
+            .tree()
+            .devices
+            .iter()
+            .filter(|device| self.must_remove(&outlook, device) && !is_back(device));
         Ok(excluded.map(|device| InheritedRemoval { member: MemberId::from(device.client()) }).collect())
     }
 
-    fn note_unjudged_invitees(&mut self, handshake: &Handshake) {
-        let (Some(log), Purpose::Decision { statement, .. }) = (self.decided_roster(), &handshake.purpose)
-        else {
-            return;
-        };
-        let is_too_old = log.roster().is_too_old(&statement.seen);
-        // With private handshakes no gateway lists a removed leaf.
-        self.fork.lacks_grants |=
-            is_too_old && statement.acts.iter().any(Act::allows) && !self.record.has_unverified_leaves();
-        let id = |person: &Person| MemberId(person.as_bytes().into());
-        for act in &statement.acts {
-            match act {
-                Act::Invite(person)
-                    if self.fork.lacks_grants
-                        && self.fork.unjudged_invitees.len() < MAX_UNDECIDED_HANDSHAKES =>
-                {
-                    self.fork.unjudged_invitees.insert(id(person));
-                }
-                Act::Remove(person) | Act::Ban(person) => _ = self.fork.unjudged_invitees.remove(&id(person)),
-                Act::Exclude(device) => _ = self.fork.unjudged_invitees.remove(&id(device.person())),
-                _ => {}
-            }
+    /// Whether this client removes a device's leaf without being asked. It leaves doubtful ones to the gateway, if that has a roster.
+    pub(super) fn must_remove(&self, roster: &Replica, device: &Device) -> bool {
+        roster.excludes(device)
+            && (self.record.has_unverified_leaves() || !roster.roster().doubts_exclusion_of(device))
+    }
+
+    /// Whether the roster has every commit that leads to `state`. It lacks those from while a branch had this client out.
+    pub(super) fn has_folded_up_to(&self, state: &StateId) -> bool {
+        let head = self.record.state_id();
+        if !self.states.contains(&head) {
+            return self.decided_roster().is_some_and(is_of_welcome);
         }
+        let queued: BTreeSet<_> = self.undecided_handshakes().map(|of| of.entry.as_state()).collect();
+        self.line(state).take_while(|at| *at != head).all(|at| queued.contains(&at))
     }
 
     fn queue_handshake(&mut self, handshake: Handshake) {
-        self.note_unjudged_invitees(&handshake);
         self.note_too_old_removals(&handshake);
         let anchor = self.anchor(&handshake.parent);
         let is_decided =
@@ -352,7 +348,6 @@ impl BranchWork<'_> {
                     .iter()
                     .all(|of| !outlook.awaited().contains(of) || outlook.tree().devices.contains(of))
         });
-        self.fork.lacks_grants &= self.undecided_handshakes().count() > 0;
         if self.decided_roster().is_some_and(|log| log.roster().stored_registers() > MAX_OBSOLETE_REGISTERS)
             && let Some(Merged { log, .. }) = self.edit_roster()
         {

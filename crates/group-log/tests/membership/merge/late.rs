@@ -1,0 +1,68 @@
+//! A member who joins late removes nobody whom a complete roster has.
+
+use group_log::merge::{Act, Person, Replica};
+use proptest::{collection::vec, prelude::*, sample::select};
+
+use super::{
+    replicas::{Side, device},
+    search::walks,
+};
+
+const AUTHORS: [&str; 6] = ["ann", "dee", "eve", "bob/1", "bob/2", "fay/1"];
+const STEPS: [&str; 12] =
+    ["+bob", "-bob", "-bob/2", "+fay", "-fay", "+dee", "-dee", "+eve", "-eve", "repairs", "repairs", "meets"];
+
+/// Whether the side's gateway would accept the step, and it changes something.
+fn is_possible(side: &Side, author: &str, step: &str) -> bool {
+    let (outlook, author) = (side.outlook(&side.log), device(author));
+    let (sign, name) = step.split_at(1);
+    let target = device(name);
+    let has_leaf = side.tree.people().contains(&Person::of(target.client()));
+    let is_due = side.tree.devices.iter().any(|device| outlook.excludes(device));
+    side.tree.devices.contains(&author)
+        && !outlook.excludes(&author)
+        && match sign {
+            "+" => !is_due && !has_leaf,
+            "-" if name.contains('/') => !is_due && side.tree.devices.contains(&target) && target != author,
+            "-" => !is_due && has_leaf && target.person() != author.person(),
+            _ => true,
+        }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: walks().cases / 4, ..walks() })]
+
+    #[test]
+    fn a_late_roster_is_sure_of_no_exclusion_that_a_complete_one_lacks(
+        moves in vec((0..3_usize, select(&AUTHORS[..]), select(&STEPS[..])), 0..80),
+    ) {
+        let (mut shore, mut ships) = (Side::start(), [Side::start(), Side::start()]);
+        for (id, (place, author, step)) in (1..).zip(moves) {
+            match ships.get_mut(place) {
+                Some(ship) if step == "meets" => shore.meet(ship),
+                Some(ship) if is_possible(ship, author, step) => ship.act(id, author, step),
+                None if step != "meets" && is_possible(&shore, author, step) => shore.act_in_log(id, author, step),
+                _ => continue,
+            }
+            let side = ships.get(place).unwrap_or(&shore);
+            let complete = side.outlook(&side.log);
+            for late in side.late.iter().filter(|_| !side.has_misleading_refusal).map(|late| side.outlook(late)) {
+                for device in AUTHORS.map(device) {
+                    let is_sure = late.excludes(&device) && !late.roster().doubts_exclusion_of(&device);
+                    prop_assert!(!is_sure || !complete.roster().admits(&device), "{device:?} after move {id}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_replica_of_version_1_is_read_without_doubts() {
+    let (mut shore, bob) = (Side::start(), device("bob/1"));
+    shore.act_in_log(1, "ann", "-bob");
+    let mut stored = shore.log.encode();
+    assert_eq!((std::mem::replace(&mut stored[0], 1), stored.pop()), (2, Some(0)));
+    let read = Replica::decode(&stored).unwrap();
+    assert_eq!(read.encode(), shore.log.encode());
+    assert!(read.holds(&Act::Remove(bob.person().clone())) && !read.roster().doubts_exclusion_of(&bob));
+}
