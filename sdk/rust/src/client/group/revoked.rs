@@ -14,7 +14,7 @@ use super::{
 use crate::{
     client::{Client, lock},
     error::Error,
-    groups::common::{self, Draft, DueLeaf, draft::Built},
+    groups::common::{self, Draft, DueLeaf, draft::Built, work::Work},
     intents::{Goal, Log, RevokedMembers},
     limits::{GONE_WAIT, LISTED_LOST_ADDITIONS, NEW_DEVICES_PAUSE},
     model::{CallError, MemberId},
@@ -122,20 +122,30 @@ impl GroupDriver<'_> {
             return Ok(Flow::Next);
         }
         let devices = self.claim_new_devices(new_devices, GONE_WAIT).await?.unwrap_or_default();
+        let mut is_due = false;
         let built = self.with(|work| {
             // Another member's commit may have given a listed device a new leaf, with the same index and key.
             if work.record.pending.is_some() || work.record.stands_in() != asked_in {
                 return Ok(None);
             }
             let (due, own) = work.look(|mls| (common::due_leaves(mls, &revoked), mls.own_leaf_index()))?;
-            if due.contains(&own) {
-                return Err(Error::NotMember("this device is about to be removed from the group".into()));
-            }
             let repeated =
                 work.look(|mls| common::due_leaves(mls, revoked.iter().filter(|leaf| leaf.was_removed)))?;
+            if due.contains(&own) {
+                if let Work::Branching(work) = work
+                    && repeated.contains(&own)
+                {
+                    work.note_listed_as_removed(self.client_id())?;
+                }
+                is_due = true;
+                return Ok(None);
+            }
             let draft = self.with_devices(work, Draft { due, repeated, ..Draft::default() }, devices)?;
             work.commit_draft(&draft, &self.committer(run)).map(Some)
         })?;
+        if is_due {
+            return Err(Error::NotMember("this device is about to be removed from the group".into()));
+        }
         if built == Some(Built::Settled) {
             learn(RevokedMembers::Absent);
         }

@@ -82,6 +82,14 @@ impl BranchWork<'_> {
         Ok(self.why_out()?.filter(|reason| *reason != LeftReason::Left || !self.is_leaving()))
     }
 
+    /// The gateway knows of a removal that this client cannot read. Its word holds until the roster or the state changes.
+    pub(crate) fn note_listed_as_removed(&mut self, me: &ClientId) -> Result<(), Error> {
+        if !self.is_leaving() && self.outlook()?.is_none_or(|outlook| !outlook.awaits(me)) {
+            self.fork.exclusion.get_or_insert(LeftReason::RemovedUnseen);
+        }
+        Ok(())
+    }
+
     /// A gateway has denied the proposal to leave in the outbox item `id`. If that is because a branch has this device out, the request
     /// stays: the log may yet refuse that removal. Returns whether it does.
     pub(crate) fn keeps_leaving(&mut self, id: u64) -> Result<bool, Error> {
