@@ -203,7 +203,7 @@ impl GroupDriver<'_> {
                 if !work.record.has_yet_to_enter_log() {
                     return Ok(());
                 }
-                work.branching()?.doubt_own_messages()?;
+                work.branching()?.doubt_own_messages(self.client_id())?;
                 let has_left = work.record.leaving;
                 let reason = if has_left { LeftReason::Left } else { LeftReason::RemovedUnseen };
                 work.forget_state(Status::Left(reason.clone()))?;

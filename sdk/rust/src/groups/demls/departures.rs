@@ -69,9 +69,11 @@ impl BranchWork<'_> {
         }
     }
 
-    /// This client never enters the log, so it cannot tell whether a ban there has voided what it wrote on its branch.
-    pub(crate) fn doubt_own_messages(&self) -> Result<(), Error> {
+    /// This client never enters the log. What it wrote on its branch counts unless a ban there has voided it, which it cannot tell.
+    pub(crate) fn doubt_own_messages(&self, me: &ClientId) -> Result<(), Error> {
         let Some(welcome) = self.fork.welcome else { return Ok(()) };
+        changes::note_departures(self.db, &self.group, &[me.as_bytes()], self.record.epoch)?;
+        changes::spare_posts(self.db, &self.group, me.as_bytes(), true)?;
         Ok(history::doubt_own(
             self.db,
             &self.group,

@@ -59,6 +59,12 @@ impl BranchWork<'_> {
         // The fold decides whether a removed device had the right. It may only have signed out.
         let former = self.record.former_members.iter().filter(|of| of.key.member == author.as_bytes());
         keys.extend(former.map(|of| of.key.signature_key.clone()));
+        // These were awaited when the log recorded them. They may have been retired since, while their branch is still being reported.
+        let kept = self.fork.additions.iter().filter(|of| of.by.signature_key.is_empty());
+        keys.extend(
+            kept.filter(|of| of.invitee.member == author.as_bytes())
+                .map(|of| of.invitee.signature_key.clone()),
+        );
         let device = |key: &[u8]| Device::with_key(author.clone(), key);
         let is_awaited_in = |roster: &&Replica| roster.awaits(author);
         let outlook = if keys.is_empty() { self.outlook()? } else { None };
