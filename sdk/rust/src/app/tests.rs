@@ -192,6 +192,19 @@ async fn a_state_of_version_18_opens_with_the_decisions_of_an_unreported_branch(
 }
 
 #[tokio::test]
+async fn a_state_of_version_21_opens_with_the_doubts_of_its_roster() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("../store/samples/version-21.state")).unwrap();
+    let app = offline(Store::open(&path).unwrap(), "bob");
+    let AnyGroupId::Logged(id) = &app.groups().unwrap().remove(0).id else { panic!("a DeMLS group") };
+    let log =
+        app.client().with_store(|store| crate::store::rosters::read(store.db(), id)).unwrap().unwrap().log;
+    let cid = group_log::merge::Device::new(group_log::ClientId::new("cid").unwrap(), 0);
+    assert!(log.excludes(&cid) && log.roster().doubts_exclusion_of(&cid));
+}
+
+#[tokio::test]
 async fn a_state_of_version_20_opens_with_the_posts_that_a_removed_device_cannot_confirm() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state");
