@@ -194,6 +194,9 @@ impl Delivery {
         let mut listed = due.listed();
         if let Group::Forkable(group) = &group {
             listed.new_devices = group.new_devices(self, reader, at, &due).await?;
+            if request.with_roles {
+                listed.roles = group.roles_of_roster().await?;
+            }
             listed.repeatable = group.repeatable(self, &request.lost_invitees).await?;
             listed.refused = group.refused(request.decisions).await?;
         }

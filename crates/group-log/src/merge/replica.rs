@@ -189,6 +189,26 @@ impl Replica {
         self.fold.is_queued(&act.main_register())
     }
 
+    /// Returns whether a decision from before this replica began may have a say in it. The replica of a group's creator has them all.
+    pub fn may_lack_decision_on(&self, act: &Act) -> bool {
+        self.roster().horizon != 1 && self.roster().value(&act.main_register()).decided == 0
+    }
+
+    /// Takes over the changes of roles that this replica may have missed, as far as two sources agree on them. Returns whether there were any.
+    pub fn inherit_roles(&mut self, sources: [Roles; 2]) -> bool {
+        let [one, other] =
+            sources.map(|roles| self.tree.acts_to(&Tree { roles: Some(roles), ..self.tree.clone() }));
+        let mut has_changed = false;
+        for act in one.intersection(&other) {
+            if self.may_lack_decision_on(act) && !self.holds(act) && self.roster().check_target(act).is_ok() {
+                self.fold.roster.start_roles();
+                self.inherit(act);
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
     /// Returns whether a device's leaf has to be removed. The replica says that of nobody who is unknown to it.
     pub fn excludes(&self, device: &Device) -> bool {
         !self.roster().admits(device) && self.knows(device.person())

@@ -296,7 +296,7 @@ impl Roster {
     }
 
     /// Checks that the act leaves a roster which a group can have.
-    fn check_target(&self, act: &Act) -> Result<(), Refusal> {
+    pub(super) fn check_target(&self, act: &Act) -> Result<(), Refusal> {
         let is_new = |person| !self.members.contains_key(person);
         match act {
             Act::Invite(person) if self.role(person) == Role::Banned => Err(Refusal::Banned),

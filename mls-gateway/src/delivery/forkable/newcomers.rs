@@ -198,6 +198,11 @@ impl Forkable {
         Ok(commits)
     }
 
+    pub(in crate::delivery) async fn roles_of_roster(&self) -> Result<Bytes, GatewayError> {
+        let roster = self.copy.roster().await?;
+        Ok(roster.and_then(|of| Some(of.roster().roles()?.encode())).unwrap_or_default().into())
+    }
+
     /// Whether a removed device would take the repetition of its person's invitation for a new one, and join by itself.
     pub(in crate::delivery) fn stays_out(
         &self,

@@ -124,7 +124,7 @@ const CHECKING_A_WELCOME: &str = "checking a Welcome against the log";
 
 impl Error {
     pub(crate) fn foreign_state() -> Self {
-        let reason = "it is not signed by any member that this client knows, so it may be forged. If all members have changed, run `forget --anyway` on the group and ask for an invitation";
+        let reason = "it is not signed by any member that this client knows, so it may be forged. If all members have changed, `rejoin` the group with the option to trust the gateway, or forget it and ask for an invitation";
         Error::Mls { what: CHECKING_THE_STATE, reason: reason.into() }
     }
 

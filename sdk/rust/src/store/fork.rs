@@ -77,6 +77,9 @@ pub struct ForkRecord {
     /// Members whom a decision removes that is too old for this client's roster.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) too_old_removals: BTreeSet<MemberId>,
+    /// The encoded roles of the last state in which this client was a member on a branch only. The log may have nobody else who can verify them.
+    #[serde(default, with = "hexed", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) branch_roles: Vec<u8>,
     /// Own removals that the log has recorded, and that this client's roster cannot judge. A gateway knows whether they count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unjudged: Vec<UnjudgedRemoval>,
@@ -229,7 +232,8 @@ impl ForkRecord {
         let (next_message, arrivals) = old.map_or((1, 0), |old| (old.next_message, old.arrivals));
         let welcome = old.and_then(|old| old.welcome).map(|of| BranchWelcome { is_only_way_in: false, ..of });
         let (seen, unjudged) = old.map(|old| (old.seen.clone(), old.unjudged.clone())).unwrap_or_default();
-        ForkRecord { next_message, arrivals, welcome, seen, unjudged, ..ForkRecord::default() }
+        let branch_roles = old.map(|old| old.branch_roles.clone()).unwrap_or_default();
+        ForkRecord { next_message, arrivals, welcome, seen, unjudged, branch_roles, ..ForkRecord::default() }
     }
 
     pub(crate) fn seen(&self) -> impl DoubleEndedIterator<Item = EntryId> + '_ {

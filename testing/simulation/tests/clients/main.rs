@@ -18,6 +18,7 @@ mod invitations;
 mod kinds;
 mod large_groups;
 mod last_members;
+mod late_members;
 mod machines;
 mod new_leaves;
 mod order;

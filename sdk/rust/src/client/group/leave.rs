@@ -80,6 +80,10 @@ impl GroupDriver<'_> {
         if self.record()?.has_ended() {
             return Ok(());
         }
+        // A member is going to add it again, and only then can it tell them.
+        if self.record()?.status == Status::Waiting {
+            return self.store_leave();
+        }
         let asked = self.ask_to_leave().await;
         let is_denied =
             matches!(&asked, Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied));
@@ -87,18 +91,22 @@ impl GroupDriver<'_> {
         // refuses that removal.
         let waits = |of: GroupRecord| (of.leaving && is_on_branch(&of)) || of.exclusion().is_some();
         if is_denied && self.record().is_ok_and(waits) {
-            return self.with(|work| {
-                // A call that is denied before its proposal is made has been cancelled.
-                if !work.is_leaving() {
-                    work.push_intents(Origin::User, false, vec![Action::Leave]);
-                }
-                Ok(())
-            });
+            // A call that is denied before its proposal is made has been cancelled.
+            return self.store_leave();
         }
         match self.unless_removed(asked).await {
             Err(error) if is_dead_end(&error) => self.leave_alone(error),
             left => left,
         }
+    }
+
+    fn store_leave(&self) -> Result<(), Error> {
+        self.with(|work| {
+            if !work.is_leaving() {
+                work.push_intents(Origin::User, false, vec![Action::Leave]);
+            }
+            Ok(())
+        })
     }
 
     async fn ask_to_leave(&self) -> Result<(), Error> {

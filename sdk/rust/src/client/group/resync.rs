@@ -155,6 +155,9 @@ impl GroupDriver<'_> {
             Ok(()) => Ok(()),
             Err(error) if is_invitee && self.end_if_out(&error)? => Ok(()),
             Err(error) if error.is_foreign_state() => {
+                if before.only_way_in().is_some() {
+                    self.with_branches(|work| work.leave_lost_branch())?;
+                }
                 self.reject_log(&error.to_string());
                 Err(error)
             }
@@ -204,7 +207,7 @@ impl GroupDriver<'_> {
                     return Ok(());
                 }
                 work.branching()?.doubt_own_messages(self.client_id())?;
-                let has_left = work.record.leaving;
+                let has_left = work.is_leaving();
                 let reason = if has_left { LeftReason::Left } else { LeftReason::RemovedUnseen };
                 work.forget_state(Status::Left(reason.clone()))?;
                 if !has_left {

@@ -177,7 +177,7 @@ impl GroupDriver<'_> {
             group_id: self.group.to_bytes(),
             state_id,
             lost_invitees,
-            decisions: Vec::new(),
+            ..Default::default()
         });
         // A gateway that has refused a message for a due leaf can name it without a quorum.
         let answer = match record.may_branch() && !run.was_refused_for_due {

@@ -1,6 +1,6 @@
-//! Asks the gateway whether the removals count that this client has made on a branch, before it had joined the log.
+//! Asks the gateway what counts of a branch on which this client was before it joined the log: its own removals, and the branch's roles.
 //!
-//! The response only leads to a report, so the gateway's word is enough.
+//! The gateway's word only leads to a report, or confirms what a member has said.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +17,7 @@ use crate::{
 impl GroupDriver<'_> {
     /// Without a response the next run asks again.
     pub(super) async fn ask_for_verdicts(&self) -> Result<(), Error> {
+        self.ask_for_roles().await?;
         loop {
             let record = self.record()?;
             let Some((state, fork)) = record.active_state().zip(record.fork) else { return Ok(()) };
@@ -38,5 +39,26 @@ impl GroupDriver<'_> {
             };
             self.with_branches(|work| work.conclude_unjudged(&asked, &response.refused))?;
         }
+    }
+
+    async fn ask_for_roles(&self) -> Result<(), Error> {
+        let record = self.record()?;
+        let has_roles = record.fork.as_ref().is_some_and(|fork| !fork.branch_roles.is_empty());
+        let Some(state) = record.active_state().filter(|_| has_roles && record.only_way_in().is_none())
+        else {
+            return Ok(());
+        };
+        let request = ListGoneMembersRequest {
+            group_id: self.group.to_bytes(),
+            state_id: state.to_bytes(),
+            with_roles: true,
+            ..Default::default()
+        };
+        if let Ok(Ok(response)) = timeout(GONE_WAIT, self.transport().list_gone_members(request)).await
+            && self.with_branches(|work| Ok(work.confirm_branch_roles(&response.roles)))?
+        {
+            self.wake();
+        }
+        Ok(())
     }
 }

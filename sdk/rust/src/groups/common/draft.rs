@@ -36,8 +36,9 @@ pub(crate) struct Committer<'a> {
 }
 
 fn draft_of<'a>(rows: impl IntoIterator<Item = &'a StoredIntent>) -> Draft {
-    let mut draft = Draft { is_decision: true, ..Draft::default() };
+    let mut draft = Draft { is_decision: true, is_new: true, ..Draft::default() };
     for row in rows {
+        draft.is_new &= row.rides_along() || (row.is_by_user() && !row.is_repeat);
         let intent = &mut draft.intent;
         intent.proposals |= row.is_by_user();
         match &row.action {

@@ -45,6 +45,8 @@ pub(crate) struct Draft {
     pub(crate) skips_proposed_adds: bool,
     /// It carries out intents. In a DeMLS group, the commit states them.
     pub(crate) is_decision: bool,
+    /// The user has just asked for all of it, so none of it repeats an earlier decision.
+    pub(crate) is_new: bool,
     /// The roster that it moves the tree towards. With `intent.update`, the commit also sets its roles.
     pub(crate) repairs: Option<Arc<Replica>>,
 }

@@ -548,6 +548,12 @@ impl BranchWork<'_> {
         Ok(())
     }
 
+    /// The gateway says that the only branch with this client has lost.
+    pub(crate) fn leave_lost_branch(&mut self) -> Result<(), Error> {
+        let current = self.fork.current().filter(|_| self.record.has_yet_to_enter_log());
+        current.map_or(Ok(()), |current| leave_branch(self, current))
+    }
+
     /// Whether the state is known to come from one that the log had decided by `position`. A client that was added on a branch may know
     /// its own commit and not yet those before it.
     fn is_placed(&self, state: &StateId, position: u64) -> bool {

@@ -5,6 +5,7 @@
 
 mod backlog;
 mod branch;
+mod branch_roles;
 mod commit;
 mod create;
 mod departures;

@@ -41,7 +41,7 @@ fn is_of_welcome(log: &Replica) -> bool {
 }
 
 impl BranchWork<'_> {
-    fn edit_roster(&mut self) -> Option<&mut Merged> {
+    pub(super) fn edit_roster(&mut self) -> Option<&mut Merged> {
         self.has_roster_changed |= self.merged.is_some();
         self.merged.as_mut()
     }

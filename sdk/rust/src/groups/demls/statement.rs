@@ -85,9 +85,13 @@ impl BranchWork<'_> {
             // Another member's undecided act may yet be refused, and one that the roster lacks may yet count.
             let is_in_doubt = outlook.is_undecided(&act) || self.fork.seen().next().is_some();
             let is_needed = !outlook.holds(&act) || (is_in_doubt && !stated.contains(&act));
+            // The group may only seem to be as the user wants it, because a decision from before this client joined awaits its repair.
+            let may_be_needed = draft.is_new && outlook.may_lack_decision_on(&act);
             match outlook.roster().check_authority(&author, &act) {
                 Err(refusal) if !changes_tree && is_needed => return Err(roles::refused(refusal)),
-                permitted if changes_tree || (is_needed && permitted.is_ok()) => _ = acts.insert(act),
+                permitted if changes_tree || ((is_needed || may_be_needed) && permitted.is_ok()) => {
+                    _ = acts.insert(act)
+                }
                 _ => {}
             }
         }

@@ -180,6 +180,7 @@ impl<'a> BranchWork<'a> {
         if self.has_roster_changed || !self.record_before.as_ref().is_some_and(is_same) {
             self.fork.repairs = self.find_repairs()?;
             self.fork.exclusion = self.find_exclusion()?;
+            self.note_branch_roles()?;
             self.record.outdated |= self.has_to_replace_own_leaf()?;
         }
         Ok(())

@@ -1,0 +1,110 @@
+//! A device enters the log after a branch has lost, and acts before any member who can verify that branch has run.
+
+use std::time::Duration;
+
+use mls_client::{ClientId, Rights, Role, Status};
+use tokio::time::sleep;
+
+use crate::{
+    branches::story::{heal, story_with},
+    reinvitations::{ANN, BOB, DEE, EVE, NAMES, Story},
+    support::{Service, impatient, simulate_with_a_site},
+};
+
+const LAST: usize = BOB + 1;
+
+/// Ann and Dee are admins. `others` are outside the group, each at a gateway. Ends with the line cut.
+async fn begin<'s>(service: &'s Service, names: &[&str], others: &[(&str, usize)]) -> Story<'s> {
+    let (mut members, id) = story_with(service, names, impatient()).await;
+    members[ANN].set_member_rights(&id, Rights::ADMINS_ONLY).await.unwrap();
+    members[ANN].set_role(&id, members[DEE].id(), Role::Admin).await.unwrap();
+    for (name, gateway) in others {
+        members.push(service.open(name, *gateway, impatient()));
+        members.last().unwrap().publish_key_packages().await.unwrap();
+    }
+    members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+    let story = Story { service, members, id };
+    story.finish(&Vec::from_iter(0..names.len())).await;
+    // The site copies the accounts of its residents.
+    sleep(Duration::from_secs(10)).await;
+    story.cut().await;
+    story
+}
+
+fn role(story: &Story<'_>, reader: usize, person: &ClientId) -> Role {
+    story.members[reader].roles(&story.id).unwrap().unwrap().role(person.as_bytes())
+}
+
+#[test]
+fn a_new_admin_undoes_changes_that_await_their_repair() {
+    simulate_with_a_site(async |service| {
+        let story = begin(service, &NAMES[..BOB], &[("bob", DEE), ("fay", ANN)]).await;
+        let (id, [ann, _, dee, eve, bob, fay]) = (&story.id, &story.members[..]) else { panic!() };
+        story.invite_bob(DEE).await;
+        dee.set_role(id, eve.id(), Role::Admin).await.unwrap();
+        ann.invite(id, &[fay.id().clone()]).await.unwrap();
+        ann.set_role(id, fay.id(), Role::Admin).await.unwrap();
+        story.reconnect().await;
+        story.finish(&[LAST]).await;
+        assert_eq!((role(&story, LAST, eve.id()), story.has_bob(LAST)), (Role::Member, false));
+        fay.set_role(id, eve.id(), Role::Member).await.unwrap();
+        fay.remove(id, &[bob.id().clone()]).await.unwrap();
+        heal(service, id, &story.members).await;
+        story.run(DEE).await;
+        assert_eq!((role(&story, DEE, eve.id()), story.has_bob(DEE)), (Role::Member, false));
+    });
+}
+
+#[test]
+fn an_invitee_who_leaves_while_it_awaits_a_leaf_stays_out() {
+    for has_read_the_loss in [true, false] {
+        simulate_with_a_site(async |service| {
+            let story = begin(service, &NAMES[..BOB], &[("bob", DEE)]).await;
+            let (id, bob) = (&story.id, &story.members[BOB]);
+            story.invite_bob(DEE).await;
+            story.finish(&[BOB]).await;
+            story.members[ANN].update(id).await.unwrap();
+            if has_read_the_loss {
+                let running = bob.start();
+                sleep(Duration::from_secs(5)).await;
+                story.reconnect().await;
+                running.stop().await;
+                assert_eq!(bob.group(id).unwrap().status, Status::Waiting);
+            } else {
+                story.reconnect().await;
+            }
+            bob.leave(id).await.unwrap();
+            for member in [DEE, BOB, DEE, BOB] {
+                story.run(member).await;
+            }
+            assert!(!story.has_bob(DEE));
+            assert!(matches!(bob.group(id).unwrap().status, Status::Left(_)));
+        });
+    }
+}
+
+#[test]
+fn a_device_from_a_lost_branch_sets_its_roles_only_if_the_log_has_accepted_them() {
+    for is_refused in [false, true] {
+        simulate_with_a_site(async |service| {
+            let names = ["ann", "cid", "dee", "eve", "bob;device=phone"];
+            let story = begin(service, &names, &[("bob;device=spare", DEE)]).await;
+            let (id, [ann, _, dee, eve, phone, spare]) = (&story.id, &story.members[..]) else { panic!() };
+            dee.set_role(id, eve.id(), Role::Admin).await.unwrap();
+            story.finish(&[BOB]).await;
+            phone.invite(id, &[spare.id().clone()]).await.unwrap();
+            story.finish(&[LAST]).await;
+            assert_eq!(role(&story, LAST, story.members[EVE].id()), Role::Admin);
+            match is_refused {
+                true => ann.set_role(id, dee.id(), Role::Member).await.unwrap(),
+                false => _ = ann.update(id).await.unwrap(),
+            }
+            story.reconnect().await;
+            spare.transport.faults().has_accounts = true;
+            story.finish(&[LAST]).await;
+            story.run(LAST).await;
+            assert!(!spare.group(id).unwrap().provisional);
+            assert_eq!(role(&story, LAST, eve.id()), if is_refused { Role::Member } else { Role::Admin });
+        });
+    }
+}
