@@ -162,6 +162,13 @@ impl Roles {
         roles
     }
 
+    /// Returns whether each role and each permission is as in one of the two others.
+    pub(crate) fn is_between(&self, ends: [&Roles; 2]) -> bool {
+        let [one, other] = ends.map(|end| end.member_rights.0 ^ self.member_rights.0);
+        let mut people = ends.into_iter().chain([self]).flat_map(|roles| roles.assigned.keys());
+        one & other == 0 && people.all(|person| ends.iter().any(|end| end.role(person) == self.role(person)))
+    }
+
     /// Encodes the roles as the content of the extension.
     pub fn encode(&self) -> Vec<u8> {
         let writer = Writer::new(VERSION).byte(self.member_rights.0).int(self.assigned.len() as u64);
@@ -234,6 +241,13 @@ pub enum Denied {
     /// The proposer lacks this permission.
     #[error("this requires the permission `{}`, which the group's roles do not grant to the proposer: ask an admin", .0.name())]
     Lacks(Right),
+    /// The state gives the proposer this permission, and a change on a losing branch has taken it away.
+    #[error(
+        "the proposer has lost the permission `{}` by a change during a partition: ask an admin. If no member \
+         carries out that change, set the roles that it has given once more",
+        .0.name()
+    )]
+    LostOnBranch(Right),
     /// A banned person would be a member.
     #[error("the change would leave a banned person in the group: an admin has to lift the ban first")]
     Banned,

@@ -89,6 +89,8 @@ for (const kind of ["mls", "demls"] as const) {
     await pc.client.revokeDevice("phone")
     assert.deepEqual(group.members, [id])
     await assert.rejects(phone.client.devices(), { reason: "DEVICE_REVOKED", isTemporary: false })
+    await phone.next("problem", ({ error }) => error.reason === "DEVICE_REVOKED")
+    assert.deepEqual([phones.status, (await phone.client.conversations())[0]?.status], ["removed", "removed"])
   })
 
   test(`${kind}: messages wait with an id while no gateway answers, and can be taken back`, { timeout }, async (t) => {

@@ -117,3 +117,18 @@ fn roles_have_one_encoding() {
     assert_eq!(Roles::read(&roles.encode()), roles);
     assert_eq!(Roles::read(b"\x01\x07\x02\x03mal\x01\x03ann\x03"), Roles::default());
 }
+
+#[test]
+fn roles_are_between_two_others_if_they_have_nothing_of_their_own() {
+    let ends = [&roles(Rights(0b011), &["ann"]), &roles(Rights(0b110), &["bob"])];
+    for rights in (0..=u8::MAX).map(Rights) {
+        for (admins, is_of_ends) in
+            [(&["ann"][..], true), (&["ann", "bob"], true), (&["bob"], true), (&["bob", "cy"], false)]
+        {
+            let mut roles = roles(rights, admins);
+            assert_eq!(roles.is_between(ends), is_of_ends && rights.0 & !0b101 == 0b010, "{roles:?}");
+            roles.assign(b"mal", Role::Member);
+            assert!(!roles.is_between(ends));
+        }
+    }
+}

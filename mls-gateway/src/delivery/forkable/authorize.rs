@@ -306,7 +306,9 @@ impl Forkable {
         let change =
             match self.copy.judge((&delivery.directory, reach), (entry, looked), route, doors).await? {
                 // All members race for the removal of a due leaf, which is no longer known as due when one has won.
-                Err(Denial::Roles(Denied::Lacks(_))) if self.has_left_behind(entry)? => {
+                Err(Denial::Roles(Denied::Lacks(_) | Denied::LostOnBranch(_)))
+                    if self.has_left_behind(entry)? =>
+                {
                     return Err(left_behind());
                 }
                 judged => judged?,

@@ -173,7 +173,7 @@ impl App {
             group_id: main.to_string(),
             group_ids: parts.iter().map(ToString::to_string).collect(),
             kind: head.kind,
-            status: head.status,
+            status: head.status.unless_revoked(self.client()),
             name: head.name.or(summary.known_name),
             peer: summary.peer.map(|(peer, _)| name(&peer)),
             is_invitation,

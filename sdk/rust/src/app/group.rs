@@ -75,6 +75,7 @@ impl Group {
                 }
             }
         }
+        state.status = state.status.unless_revoked(self.app.client());
         state.name = state.name.or(summary.known_name);
         state.members.sort();
         state.members.dedup();

@@ -84,6 +84,7 @@ impl Mapper {
             .filter(Group::is_open)
             .for_each(|group| batch.push(&group, EventKind::Joined));
         for (group, event) in backlog.events {
+            batch.changed.extend(matches!(event, UpdateEvent::Revoked(_)).then_some((None, true)));
             match group {
                 Some(id) => self.in_group(&mut batch, &app.handle(id), event),
                 None => batch.events.extend(of_client(event).map(|kind| (None, kind))),

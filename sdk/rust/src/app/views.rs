@@ -143,6 +143,14 @@ impl GroupStatus {
     pub(super) fn of(record: &GroupRecord) -> Self {
         (&record.exclusion().cloned().map_or_else(|| record.shown_status(), Status::Left)).into()
     }
+
+    /// A revoked device cannot read the commits that remove it.
+    pub(super) fn unless_revoked(self, client: &crate::Client) -> Self {
+        match self {
+            Self::Member | Self::Joining if client.revocation().borrow().is_some() => Self::Removed,
+            status => status,
+        }
+    }
 }
 
 impl From<&Status> for GroupStatus {

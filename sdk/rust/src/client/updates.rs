@@ -226,6 +226,10 @@ impl Publisher {
     /// A `send` fails only if nobody listens, which is allowed.
     pub(super) fn publish(&self, update: Update) {
         let subscribers = lock(&self.subscribers);
+        // The status of each group depends on it, and a subscriber may read that at once.
+        if let [UpdateEvent::Revoked(refusal)] = &update.events[..] {
+            self.revocation.send_replace(Some(refusal.clone()));
+        }
         subscribers.iter().filter_map(Weak::upgrade).for_each(|subscriber| subscriber.push(&update));
         let is_logged = matches!(update.group, Some(AnyGroupId::Logged(_)));
         let mut may_have_notices = update.has_failures || (update.has_new_state && is_logged);
@@ -247,7 +251,6 @@ impl Publisher {
                 }
                 (UpdateEvent::Notice(..), _) => may_have_notices = true,
                 (UpdateEvent::Transient(transient), _) => _ = self.transients.send(transient),
-                (UpdateEvent::Revoked(refusal), _) => _ = self.revocation.send_replace(Some(refusal)),
                 _ => {}
             }
         }

@@ -108,3 +108,26 @@ fn a_device_from_a_lost_branch_sets_its_roles_only_if_the_log_has_accepted_them(
         });
     }
 }
+
+#[test]
+fn a_former_admin_completes_a_handover_that_no_running_device_has_read() {
+    simulate_with_a_site(async |service| {
+        let story = begin(service, &NAMES[..BOB], &[("dee;device=new", ANN)]).await;
+        let (id, [ann, cid, dee, eve, new]) = (&story.id, &story.members[..]) else { panic!() };
+        dee.set_role(id, eve.id(), Role::Admin).await.unwrap();
+        dee.set_role(id, dee.id(), Role::Member).await.unwrap();
+        ann.invite(id, &[new.id().clone()]).await.unwrap();
+        story.reconnect().await;
+        story.finish(&[BOB]).await;
+        assert_eq!([eve, dee].map(|of| role(&story, BOB, of.id())), [Role::Member, Role::Admin]);
+
+        let refusal = new.set_role(id, cid.id(), Role::Admin).await.unwrap_err().to_string();
+        assert!(refusal.contains("set the roles that it has given once more"), "{refusal}");
+        new.set_role(id, eve.id(), Role::Admin).await.unwrap();
+        new.set_role(id, dee.id(), Role::Member).await.unwrap();
+        let expected = [Role::Admin, Role::Member, Role::Member];
+        assert_eq!([eve, dee, cid].map(|of| role(&story, BOB, of.id())), expected);
+        heal(service, id, &story.members).await;
+        assert_eq!([eve, dee, cid].map(|of| role(&story, ANN, of.id())), expected);
+    });
+}

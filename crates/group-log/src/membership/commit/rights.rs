@@ -67,7 +67,8 @@ impl Commit<'_> {
 
     fn require(&self, by: Proposer, right: Right) -> Result<(), Denied> {
         let actor = self.actor(by).map_or(&[][..], ClientId::as_bytes);
-        self.roles().try_for_each(|roles| roles.check(actor, right))
+        self.judge.state.roles.iter().try_for_each(|roles| roles.check(actor, right))?;
+        self.roles().try_for_each(|roles| roles.check(actor, right)).map_err(|_| Denied::LostOnBranch(right))
     }
 
     pub(super) fn check_rights(&self) -> Result<(), Denial> {
@@ -187,8 +188,10 @@ impl Commit<'_> {
         };
         let members = self.members_after();
         let repaired = || state.merged.as_ref()?.roles_for(state.roles.as_ref(), &members);
+        // A member who cannot verify the roster's changes carries out only those that its user asks for.
+        let is_repair = |goal: Roles| next.is_between([state.roles.as_ref().unwrap_or(&goal), &goal]);
         match (&state.roles, set) {
-            (_, Some(_)) if self.handshake.is_commit && repaired().as_ref() == Some(next) => {}
+            (_, Some(_)) if self.handshake.is_commit && repaired().is_some_and(is_repair) => {}
             (None, Some((by, _))) => self.check_first_roles(by)?,
             // Any committer names the heir of an admin who goes.
             (Some(roles), Some(_)) if self.handshake.is_commit && *next == roles.among(&members) => {}
