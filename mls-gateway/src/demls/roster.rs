@@ -8,10 +8,7 @@ use concordat_proto::log::v1 as pb;
 use group_log::{
     Content, EntryId, EntryKind, Head, Record, StateId, View,
     fork::{BranchEntry, ForkView, Recorded},
-    merge::{
-        AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Notice, Outcome, Refusal, Replica,
-        SignedStatement, Tree,
-    },
+    merge::{AuthorDevice, Device, Handshake, Notice, Outcome, Refusal, Replica, SignedStatement, Tree},
 };
 
 use super::{
@@ -202,8 +199,7 @@ impl States {
     /// Returns false if retention has deleted what the fold needs.
     fn fold_entry(&mut self, folded: &mut Folded, seq: u64, record: &Record) -> Result<bool, StoreError> {
         use EntryKind::{Commit, Late, Proposal, Side, Stable};
-        let forgets =
-            record.kind == Stable && folded.replica.roster().stored_registers() > MAX_OBSOLETE_REGISTERS;
+        let forgets = record.kind == Stable && folded.replica.awaits_stable();
         if !forgets && !matches!(record.kind, Commit | Proposal | Side | Late) {
             return Ok(true);
         }

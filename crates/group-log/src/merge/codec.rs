@@ -1,9 +1,10 @@
 //! The encodings of statements, and of what gateways and clients store.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
-    Act, Device, Handshake, Person, Provisional, Purpose, Register, Replica, Roster, Seen, Statement, Tree,
+    Act, Device, Handshake, Person, Provisional, Purpose, Register, Replica, Roster, Seen, Statement,
+    Succession, Tree,
     register::{Value, Write},
     replica::Known,
 };
@@ -14,9 +15,8 @@ use crate::{
     roles::{Right, Roles},
 };
 
-const VERSION: u8 = 1;
-/// A replica of version 1 lacks the doubts at its end.
-const REPLICA_VERSION: u8 = 2;
+/// Version 1 lacks what follows the fields in `structs!`.
+const VERSION: u8 = 2;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -25,39 +25,46 @@ pub(super) trait Stored: Sized {
     fn read(reader: &mut Reader<'_>) -> Decoded<Self>;
 }
 
-fn decode<T: Stored>(what: &'static str, bytes: &[u8]) -> Decoded<T> {
-    let mut reader = Reader::new(what, VERSION, bytes)?;
-    let value = T::read(&mut reader)?;
+fn decode<T: Stored>(
+    what: &'static str,
+    bytes: &[u8],
+    read_rest: impl FnOnce(&mut T, &mut Reader<'_>) -> Decoded<()>,
+) -> Decoded<T> {
+    let version = if bytes.first() == Some(&1) { 1 } else { VERSION };
+    let mut reader = Reader::new(what, version, bytes)?;
+    let mut value = T::read(&mut reader)?;
+    if version == VERSION {
+        read_rest(&mut value, &mut reader)?;
+    }
     reader.finish(what).map(|()| value)
 }
 
 impl Replica {
     /// Encodes the replica of a log for storage.
     pub fn encode(&self) -> Vec<u8> {
-        self.fold.roster.doubts.write(self.write(Writer::new(REPLICA_VERSION))).finish()
+        self.departed.write(self.fold.roster.doubts.write(self.write(Writer::new(VERSION)))).finish()
     }
 
     /// Decodes the output of [`Replica::encode`].
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
-        if bytes.first() == Some(&VERSION) {
-            return decode("roster", bytes);
-        }
-        let mut reader = Reader::new("roster", REPLICA_VERSION, bytes)?;
-        let mut replica = Replica::read(&mut reader)?;
-        replica.fold.roster.doubts = Stored::read(&mut reader)?;
-        reader.finish("roster").map(|()| replica)
+        decode("roster", bytes, |replica: &mut Self, reader| {
+            (replica.fold.roster.doubts, replica.departed) = (Stored::read(reader)?, Stored::read(reader)?);
+            Ok(())
+        })
     }
 }
 
 impl Handshake {
     /// Encodes the value for storage.
     pub fn encode(&self) -> Vec<u8> {
-        self.write(Writer::new(VERSION)).finish()
+        self.succession.write(self.write(Writer::new(VERSION))).finish()
     }
 
     /// Decodes the output of [`Handshake::encode`].
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
-        decode("handshake", bytes)
+        decode("handshake", bytes, |handshake: &mut Self, reader| {
+            Stored::read(reader).map(|succession| handshake.succession = succession)
+        })
     }
 }
 
@@ -91,9 +98,19 @@ macro_rules! collections {
 
 collections!(Vec, VecDeque, BTreeSet);
 
-/// The fields in this order.
+impl<K: Stored + Ord, V: Stored> Stored for BTreeMap<K, V> {
+    fn write(&self, writer: Writer) -> Writer {
+        self.iter().fold(writer.int(self.len() as u64), |writer, (key, value)| value.write(key.write(writer)))
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Decoded<Self> {
+        (0..reader.int("count")?).map(|_| Ok((K::read(reader)?, V::read(reader)?))).collect()
+    }
+}
+
+/// The fields in this order. One after a semicolon is stored apart.
 macro_rules! structs {
-    ($($name:ident { $($field:ident),* })*) => {$(
+    ($($name:ident { $($field:ident),* $(; $apart:ident)? })*) => {$(
         impl Stored for $name {
             fn write(&self, writer: Writer) -> Writer {
                 $(let writer = self.$field.write(writer);)*
@@ -101,7 +118,7 @@ macro_rules! structs {
             }
 
             fn read(reader: &mut Reader<'_>) -> Decoded<Self> {
-                Ok($name { $($field: Stored::read(reader)?),* })
+                Ok($name { $($field: Stored::read(reader)?,)* $($apart: Default::default())? })
             }
         }
     )*};
@@ -110,12 +127,13 @@ macro_rules! structs {
 structs! {
     Seen { position, queued }
     Statement { acts, seen }
-    Handshake { entry, parent, is_commit, purpose, added }
+    Handshake { entry, parent, is_commit, purpose, added; succession }
+    Succession { heir, gone }
     Write { entry, seq }
     Value { allows, writes, decided }
     Tree { devices, roles }
     Known { entry, parent, author, is_commit, is_canonical }
-    Replica { fold, tree, awaited, known }
+    Replica { fold, tree, awaited, known; departed }
 }
 
 /// The variant's number, and its one field.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Act, Author, Device, Roster, Seen, SignedStatement, Statement, Tree};
+use super::{Act, Author, Device, Roster, Seen, SignedStatement, Statement, Succession, Tree};
 use crate::{
     flags::{self, Flags},
     ids::{ClientId, EntryId, StateId},
@@ -21,6 +21,8 @@ pub struct Handshake {
     pub purpose: Purpose,
     /// The devices that get a leaf.
     pub added: BTreeSet<Device>,
+    /// Set if it leaves its state without an admin.
+    pub succession: Option<Succession>,
 }
 
 /// Why a handshake was made.
@@ -48,7 +50,7 @@ impl Handshake {
     /// A commit that changes nothing, or about which nothing is known. It only connects its descendants to its ancestors.
     pub fn link(entry: EntryId, parent: StateId) -> Self {
         let purpose = Purpose::Repair { position: 0 };
-        Handshake { entry, parent, is_commit: true, purpose, added: BTreeSet::new() }
+        Handshake { entry, parent, is_commit: true, purpose, added: BTreeSet::new(), succession: None }
     }
 
     /// A commit of which only the statement is known.
@@ -59,7 +61,7 @@ impl Handshake {
         });
         let (added, purpose) =
             (added.collect(), Purpose::Decision { author, sets_first_roles: false, statement });
-        Handshake { entry, parent, is_commit: true, purpose, added }
+        Handshake { entry, parent, is_commit: true, purpose, added, succession: None }
     }
 
     /// A commit that leads from `before` to `after`. `anchor` is the sequence number of its newest canonical ancestor.
@@ -89,14 +91,17 @@ impl Handshake {
             }
             _ => Purpose::Repair { position: anchor },
         };
-        Handshake { entry, parent, is_commit: true, purpose, added }
+        let commit = Handshake { purpose, added, ..Handshake::link(entry, parent) };
+        let succession = Succession::of(before, after, |of| commit.acts().any(|act| act.removes(of)));
+        Handshake { succession, ..commit }
     }
 
     /// A proposal by which `author` leaves `tree`.
     pub fn leave((entry, parent, anchor): (EntryId, StateId, u64), author: Device, tree: &Tree) -> Self {
         let seen = Seen { position: anchor, queued: BTreeSet::new() };
         let statement = Statement { acts: [tree.departure_of(&author)].into(), seen };
-        Handshake::stated_leave(entry, parent, author, statement)
+        let succession = Succession::of(tree, tree, |of| of.person() == author.person());
+        Handshake { succession, ..Handshake::stated_leave(entry, parent, author, statement) }
     }
 
     /// Adds what the author of the verified proposal `message` states: that its owner leaves with all devices, and what it has seen.

@@ -25,6 +25,7 @@ mod register;
 mod replica;
 mod roster;
 mod statement;
+mod succession;
 mod tree;
 
 pub use self::{
@@ -36,5 +37,6 @@ pub use self::{
     replica::{AuthorDevice, Outcome, Replica},
     roster::{MAX_EXCLUDED_DEVICES, MAX_OBSOLETE_REGISTERS, Roster},
     statement::{SignedStatement, Statement, authenticated_data_without_statement, split_authenticated_data},
+    succession::Succession,
     tree::Tree,
 };

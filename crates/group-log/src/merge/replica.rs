@@ -2,18 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::Bytes;
-
 use super::{
     Act, Author, Decision, Device, Handshake, Notice, Person, Provisional, Purpose, Refusal, Register,
-    Roster, Seen, Statement, Tree,
-    register::Write,
-    tree::{first_roles, holders},
+    Roster, Seen, Statement, Tree, register::Write,
 };
 use crate::{
     ids::{ClientId, EntryId, StateId},
     limits::MAX_ROSTER_MEMBERS,
-    roles::{Role, Roles},
+    roles::Roles,
 };
 
 /// How many handshakes a replica remembers. A decision may not find an ancestor beyond them, and then counts as concurrent with it.
@@ -29,6 +25,8 @@ pub struct Replica {
     pub(super) awaited: BTreeSet<Device>,
     /// The newest decisions, and the newest commits outside the canonical history.
     pub(super) known: VecDeque<Known>,
+    /// The members who have lost their last leaf without a decision, each with the sequence number of that commit.
+    pub(super) departed: BTreeMap<Person, u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +77,7 @@ impl Replica {
     /// Starts from the state at the sequence number `seq`. It has no opinion on decisions that were made without knowing that state.
     pub fn new(seq: u64, tree: Tree) -> Self {
         let fold = Provisional::new(Roster::new(seq, tree.people(), tree.roles.as_ref()), seq);
-        Replica { fold, tree, awaited: BTreeSet::new(), known: VecDeque::new() }
+        Replica { fold, tree, awaited: BTreeSet::new(), known: VecDeque::new(), departed: BTreeMap::new() }
     }
 
     /// Returns the roster.
@@ -106,8 +104,13 @@ impl Replica {
             Purpose::Join => seq,
         };
         let Outcome::Won(after) = outcome else { return self.decide(seq, anchor, handshake, outcome) };
-        self.drop_absent_members(|_, decided| position > 0 && decided <= position);
-        self.appoint_stand_in(handshake);
+        // One who has departed and gets a leaf by a decision that this replica lacks does not get the old role back.
+        let entering: BTreeSet<_> = handshake.added.iter().map(Device::person).collect();
+        let departed: BTreeSet<_> = self.departed.keys().cloned().collect();
+        self.drop_absent_members(|person, decided| match departed.contains(person) {
+            true => decided == 0 && entering.contains(person),
+            false => position > 0 && decided <= position,
+        });
         let mut notices = self.decide(seq, anchor, handshake, outcome);
         let mut before = std::mem::replace(&mut self.tree, after.clone());
         // A member who awaits a new leaf does not go with the old one.
@@ -120,6 +123,9 @@ impl Replica {
         self.awaited.extend(returned);
         let waiting: BTreeSet<_> = self.awaited.iter().map(Device::person).collect();
         before.devices.retain(|of| staying.contains(of.person()) || !waiting.contains(of.person()));
+        if handshake.purpose == (Purpose::Repair { position: 0 }) {
+            self.note_departures(seq, &mut before);
+        }
         notices.extend(self.fold.roster.follow(position, &before, after));
 
         // A leaf that is about to be replaced is still there after a resync, or a repair at position 0.
@@ -134,11 +140,6 @@ impl Replica {
         let roster = &self.fold.roster;
         self.awaited.retain(|of| roster.admits(of) && !present.contains(of) && !added.contains(of.client()));
         notices
-    }
-
-    /// Folds a `Stable` mark.
-    pub fn forget(&mut self, stable: u64) {
-        self.fold.roster.forget(stable);
     }
 
     /// Returns the replica after the undecided handshakes of a party that has the log up to `position`, each with its anchor.
@@ -275,33 +276,25 @@ impl Replica {
         self.awaited.retain(|device| !is_gone(device.client()));
     }
 
-    /// Returns the roles that a state with these clients should have, after one with the roles `held`.
-    ///
-    /// A state with roles needs an admin who has a leaf. Until one of the roster's has, others stand in.
-    pub fn roles_for(&self, held: Option<&Roles>, members: &[Bytes]) -> Option<Roles> {
-        let mut roles = self.roster().roles().cloned().or_else(|| held.map(|_| first_roles()))?;
-        let present: BTreeSet<_> = members.iter().filter_map(|id| Person::named(id)).collect();
-        let admins = holders(Some(&roles), Role::Admin);
-        admins.difference(&present).for_each(|absent| roles.assign(absent.as_bytes(), Role::Member));
-        if admins.is_disjoint(&present) {
-            let stand_ins = held?.among(members);
-            stand_ins.holders(Role::Admin).for_each(|admin| roles.assign(admin, Role::Admin));
-        }
-        Some(roles)
-    }
-
     fn decide(&mut self, seq: u64, anchor: u64, handshake: &Handshake, outcome: Outcome<'_>) -> Vec<Notice> {
         let is_canonical = !matches!(outcome, Outcome::Lost(_));
+        self.appoint_stand_in(handshake, matches!(outcome, Outcome::Won(_)));
         let decision = self.decision(seq, anchor, handshake, outcome);
         let mut notices = Vec::new();
         if let Some(decision) = &decision {
             // Somebody who returns does not get their old role back.
             self.drop_absent_members(|person, _| decision.acts.contains(&Act::Invite(person.clone())));
+            if let Some(succession) = &handshake.succession {
+                self.fold.roster.put_first([succession.heir.clone()]);
+            }
             notices = match seq {
                 Write::QUEUED => self.fold.push(decision),
                 seq => self.fold.roster.merge(seq, decision),
             };
             self.await_devices(decision, &notices);
+        }
+        if let Some(succession) = handshake.succession.as_ref().filter(|_| !is_canonical) {
+            self.appoint_heir_of_branch(anchor, succession);
         }
         self.awaited.extend(handshake.added.iter().cloned());
         let roster = &self.fold.roster;
@@ -431,35 +424,5 @@ impl Replica {
             Act::Admit(device) => Some(device.clone()),
             _ => None,
         }));
-    }
-
-    /// Ends the membership of such people who neither have a leaf nor await one, because their devices are gone. The filter also gets the
-    /// sequence number of the last decision about the person.
-    fn drop_absent_members(&mut self, is_meant: impl Fn(&Person, u64) -> bool) {
-        let roster = &mut self.fold.roster;
-        let present: BTreeSet<_> =
-            self.tree.devices.iter().chain(&self.awaited).map(Device::person).collect();
-        let absent = roster.people().filter(|person| {
-            !present.contains(person)
-                && is_meant(person, roster.value(&Register::Member((*person).clone())).decided)
-        });
-        for person in absent.cloned().collect::<Vec<_>>() {
-            roster.replace(Register::Admin(person.clone()), 0, false);
-            roster.replace(Register::Member(person), 0, false);
-        }
-        roster.name_heir(0);
-    }
-
-    /// An admin who [stands in](Replica::roles_for) and uses the role keeps it. Otherwise a group whose admin cannot be added has none.
-    fn appoint_stand_in(&mut self, handshake: &Handshake) {
-        let Purpose::Decision { author, .. } = &handshake.purpose else { return };
-        let (roster, by) = (&mut self.fold.roster, Author::Device(author.clone()));
-        let is_admin = |device: &Device| roster.allows(&Register::Admin(device.person().clone()));
-        if holders(self.tree.roles.as_ref(), Role::Admin).contains(author.person())
-            && !self.tree.devices.iter().any(is_admin)
-            && handshake.acts().any(|act| matches!(roster.check_authority(&by, act), Err(Refusal::Lacks(_))))
-        {
-            roster.replace(Register::Admin(author.person().clone()), 0, true);
-        }
     }
 }

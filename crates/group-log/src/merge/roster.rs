@@ -202,13 +202,18 @@ impl Roster {
                 self.replace(register, position, act.allows());
             }
         }
-        let order: Vec<_> = after.people().into_iter().chain(self.people().cloned()).collect();
+        self.put_first(after.people());
+        notices.extend(self.name_heir(position).map(Notice::Heir));
+        notices
+    }
+
+    /// Moves those of these people who are members to the front of [`Roster::people`].
+    pub(super) fn put_first(&mut self, people: impl IntoIterator<Item = Person>) {
+        let order: Vec<_> = people.into_iter().chain(self.people().cloned()).collect();
         let mut unplaced = std::mem::take(&mut self.members);
         self.by_place =
             (0..).zip(order.into_iter().filter(|person| unplaced.remove(person).is_some())).collect();
         self.members = self.by_place.iter().map(|(place, person)| (person.clone(), *place)).collect();
-        notices.extend(self.name_heir(position).map(Notice::Heir));
-        notices
     }
 
     /// Returns the acts of a commit that depend on nothing which was decided after `position`.

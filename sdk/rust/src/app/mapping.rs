@@ -371,6 +371,8 @@ fn typed(seq: u64, notice: &Notice) -> Option<EventKind> {
         }
         // These have had their events.
         Notice::EntriesMissed { .. } | Notice::Closed { .. } => return None,
+        // It has only its text, because apps may rely on the reasons of a conflict being all that there are.
+        Notice::ChangeRefused { .. } => return None,
     })
 }
 

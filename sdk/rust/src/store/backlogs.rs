@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use group_log::{EntryId, GroupId, StateId};
+use group_log::{EntryId, GroupId, StateId, limits::MAX_CLIENT_ID_BYTES};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{Rank, timeline::clamp};
@@ -16,6 +16,8 @@ use crate::{
 
 /// The key of the list of names. No device has an empty id.
 const NAMES: &[u8] = b"";
+/// The key of the list of former admins' deletions. No device has so long an id.
+const DELETIONS: &[u8] = &[0; MAX_CLIENT_ID_BYTES + 1];
 
 /// An SQL condition: the row `m` of `messages` is listed, or is later than its sender's removal on a lost branch.
 pub(super) fn is_listed() -> String {
@@ -25,22 +27,23 @@ pub(super) fn is_listed() -> String {
     )
 }
 
-/// Lists all `names`, and the messages of these senders that this device has, and that the log has not placed yet.
+/// Lists all `names`, and such messages that this device has, and that the log has not placed yet. The filter gets the sender, and whether
+/// the message is a deletion.
 pub(crate) fn undecided(
     db: &Connection,
     group: &GroupId,
     names: impl Iterator<Item = (Vec<u8>, EntryId)>,
-    is_meant: impl Fn(&[u8]) -> bool,
+    is_meant: impl Fn(&[u8], bool) -> bool,
 ) -> Result<Backlogs, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT sender, entry_id FROM messages INDEXED BY messages_by_position
+        "SELECT sender, entry_id, kind IS 4 FROM messages INDEXED BY messages_by_position
          WHERE group_id = ?1 AND position = ?2 AND entry_id IS NOT NULL ORDER BY seq DESC",
     )?;
     let rows = query.query_map(params![group.as_bytes(), Rank::UNDECIDED.0], |row| {
-        Ok((row.get::<_, Vec<u8>>(0)?, EntryId(row.get(1)?)))
+        let (sender, entry) = (row.get::<_, Vec<u8>>(0)?, EntryId(row.get(1)?));
+        Ok(is_meant(&sender, row.get(2)?).then_some((sender, entry)))
     })?;
-    let meant =
-        names.map(Ok).chain(rows.filter(|row| row.as_ref().map_or(true, |(sender, _)| is_meant(sender))));
+    let meant = names.map(Ok).chain(rows.filter_map(Result::transpose));
     Ok(Backlogs::new(meant.take(MAX_BACKLOG_MESSAGES).collect::<Result<Vec<_>, _>>()?))
 }
 
@@ -62,12 +65,29 @@ pub(crate) fn write(
 
 /// Adds the names at the front of a list to those that count although their senders have lost the permission.
 pub(crate) fn add_names(db: &Connection, group: &GroupId, seq: u64, ids: &[u8]) -> Result<(), StoreError> {
+    add(db, group, seq, NAMES, &ids[..ids.len().min(MAX_PROVISIONAL_NAMES * ID_BYTES)])
+}
+
+/// Adds a list to the messages that count as an admin's although their senders have lost that role.
+pub(crate) fn add_deletions(
+    db: &Connection,
+    group: &GroupId,
+    seq: u64,
+    ids: &[u8],
+) -> Result<(), StoreError> {
+    add(db, group, seq, DELETIONS, ids)
+}
+
+fn add(db: &Connection, group: &GroupId, seq: u64, key: &[u8], ids: &[u8]) -> Result<(), StoreError> {
     let mut query = db.prepare_cached("SELECT ids FROM backlogs WHERE group_id = ?1 AND member = ?2")?;
     let older: Option<Vec<u8>> =
-        query.query_row(params![group.as_bytes(), NAMES], |row| row.get(0)).optional()?;
-    let names = ids.iter().take(MAX_PROVISIONAL_NAMES * ID_BYTES).copied();
-    let all: Vec<_> = names.chain(older.unwrap_or_default()).take(MAX_BACKLOG_MESSAGES * ID_BYTES).collect();
-    write(db, group, seq, NAMES, false, &all)
+        query.query_row(params![group.as_bytes(), key], |row| row.get(0)).optional()?;
+    let all = ids.iter().copied().chain(older.unwrap_or_default());
+    write(db, group, seq, key, false, &Vec::from_iter(all.take(MAX_BACKLOG_MESSAGES * ID_BYTES)))
+}
+
+pub(crate) fn has_deletion(db: &Connection, group: &GroupId, entry: &EntryId) -> Result<bool, StoreError> {
+    Ok(find(db, group, DELETIONS, entry)?.is_some())
 }
 
 pub(crate) fn has_name(db: &Connection, group: &GroupId, entry: &EntryId) -> Result<bool, StoreError> {
@@ -145,10 +165,11 @@ pub(crate) fn note_admin(db: &Connection, group: &GroupId, number: u64) -> Resul
 
 /// The devices that have a list, and whether the removal of each is owed.
 pub(crate) fn members(db: &Connection, group: &GroupId) -> Result<BTreeMap<Vec<u8>, bool>, StoreError> {
-    let mut query =
-        db.prepare_cached("SELECT member, is_owed FROM backlogs WHERE group_id = ?1 AND member != ?2")?;
+    let mut query = db.prepare_cached(
+        "SELECT member, is_owed FROM backlogs WHERE group_id = ?1 AND member NOT IN (?2, ?3)",
+    )?;
     Ok(query
-        .query_map(params![group.as_bytes(), NAMES], |row| Ok((row.get(0)?, row.get(1)?)))?
+        .query_map(params![group.as_bytes(), NAMES, DELETIONS], |row| Ok((row.get(0)?, row.get(1)?)))?
         .collect::<Result<_, _>>()?)
 }
 

@@ -115,6 +115,16 @@ pub enum Notice {
         /// The reason given by the gateway.
         reason: String,
     },
+    /// Another person's removal, ban or demotion on a branch does not count, because they had lost the
+    /// permission or their device. Admins receive this notice, and all members of a group without roles.
+    ChangeRefused {
+        /// The person who has made the change.
+        #[serde(with = "hexed")]
+        by: Vec<u8>,
+        /// The person who is not removed, banned or demoted.
+        #[serde(with = "hexed")]
+        member: Vec<u8>,
+    },
 }
 
 impl fmt::Display for Notice {
@@ -168,6 +178,13 @@ impl fmt::Display for Notice {
                 f,
                 "the invitation of {} during a partition was withdrawn, because of a change on the other side",
                 text::name(member)
+            ),
+            Notice::ChangeRefused { by, member } => write!(
+                f,
+                "the removal, ban or demotion of {} during a partition does not count, because {} had lost the permission or the \
+                 device: make the change again if it is still wanted",
+                text::name(member),
+                text::name(by)
             ),
             Notice::NotCreated { reason } => {
                 write!(

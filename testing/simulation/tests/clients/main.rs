@@ -20,6 +20,7 @@ mod large_groups;
 mod last_members;
 mod late_members;
 mod machines;
+mod moderation;
 mod new_leaves;
 mod order;
 mod people;

@@ -61,7 +61,7 @@ fn a_replica_of_version_1_is_read_without_doubts() {
     let (mut shore, bob) = (Side::start(), device("bob/1"));
     shore.act_in_log(1, "ann", "-bob");
     let mut stored = shore.log.encode();
-    assert_eq!((std::mem::replace(&mut stored[0], 1), stored.pop()), (2, Some(0)));
+    assert_eq!((std::mem::replace(&mut stored[0], 1), stored.split_off(stored.len() - 2)), (2, vec![0, 0]));
     let read = Replica::decode(&stored).unwrap();
     assert_eq!(read.encode(), shore.log.encode());
     assert!(read.holds(&Act::Remove(bob.person().clone())) && !read.roster().doubts_exclusion_of(&bob));

@@ -8,4 +8,5 @@ mod repairs;
 mod replicas;
 mod search;
 mod stories;
+mod succession;
 mod world;

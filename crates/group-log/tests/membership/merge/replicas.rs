@@ -65,7 +65,7 @@ fn devices(name: &str) -> Vec<Device> {
 }
 
 /// The beginning of a PrivateMessage.
-fn message(authenticated_data: &[u8]) -> Vec<u8> {
+pub(super) fn message(authenticated_data: &[u8]) -> Vec<u8> {
     let length = (authenticated_data.len() as u32 | 1 << 31).to_be_bytes();
     [&[0, 1, 0, 2, 0][..], &[0; 8], &[3], &length, authenticated_data].concat()
 }

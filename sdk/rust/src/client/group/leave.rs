@@ -87,9 +87,9 @@ impl GroupDriver<'_> {
         let asked = self.ask_to_leave().await;
         let is_denied =
             matches!(&asked, Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied));
-        // A client that has been a member only on a branch can read nothing once it is removed there. Any other has to ask again if the log
-        // refuses that removal.
-        let waits = |of: GroupRecord| (of.leaving && is_on_branch(&of)) || of.exclusion().is_some();
+        // A client that has been a member only on a branch is unknown to other gateways, and can read nothing once it is removed there. Any
+        // other has to ask again if the log refuses its removal.
+        let waits = |of: GroupRecord| is_on_branch(&of) || of.exclusion().is_some();
         if is_denied && self.record().is_ok_and(waits) {
             // A call that is denied before its proposal is made has been cancelled.
             return self.store_leave();

@@ -25,7 +25,10 @@ impl Work<'_> {
         let devices = match &*self {
             _ if !matches!(self.record.status, Status::Active | Status::Waiting) => None,
             Work::Single(work) => work.mls.as_ref().map(admin_devices),
-            Work::Branching(work) => work.look_if_held(&head, admin_devices)?,
+            Work::Branching(work) => match work.admins_of_roster() {
+                None => work.look_if_held(&head, admin_devices)?,
+                admins => admins,
+            },
         };
         if let Some(devices) = devices {
             let seq = self.record.seq;

@@ -9,7 +9,7 @@ use group_log::{
     ClientId, Content, EntryId, StateId,
     flags::Flags,
     fork::BranchEntry,
-    merge::Person,
+    merge::{Act, Person},
     person::person_of,
     roles::{Role, Roles},
 };
@@ -53,27 +53,31 @@ impl LostCommit {
 impl BranchWork<'_> {
     /// What this client's proposal to leave lists.
     pub(super) fn backlog_to_leave(&self, me: &ClientId) -> Result<Backlogs, Error> {
-        self.undecided_of(me, |sender| self.may_list(me, sender))
+        self.undecided_of(me, |sender, _| self.may_list(me, sender))
     }
 
-    /// What a commit lists. If it repeats an owed removal, the lost commit has done that. One that `restricts` lists at least the
-    /// names, whose senders may lose the permission by it.
+    /// What a commit lists. If it repeats an owed removal, the lost commit has done that. One whose `acts` restrict anything lists
+    /// at least the names, and the deletions of those who lose their role by it.
     pub(super) fn backlog_of_commit(
         &self,
         plan: &Plan,
-        restricts: bool,
+        acts: &BTreeSet<Act>,
         me: &ClientId,
     ) -> Result<Backlogs, Error> {
         let is_owed = |member: &[u8]| self.fork.owed.iter().any(|owed| owed.member.0 == member);
         let removed = plan.removed.values().map(Vec::as_slice);
         let removed: BTreeSet<_> = removed.filter(|member| !is_owed(member) && !plan.bans(member)).collect();
-        if removed.is_empty() && !restricts {
+        if removed.is_empty() && acts.iter().all(Act::allows) {
             return Ok(Backlogs::default());
         }
-        self.undecided_of(me, |sender| removed.contains(sender))
+        let loses_role =
+            |of: Person| acts.contains(&Act::Demote(of.clone())) || acts.contains(&Act::Remove(of));
+        self.undecided_of(me, |sender, is_deletion| {
+            removed.contains(sender) || (is_deletion && Person::named(sender).is_some_and(loses_role))
+        })
     }
 
-    fn undecided_of(&self, me: &ClientId, is_meant: impl Fn(&[u8]) -> bool) -> Result<Backlogs, Error> {
+    fn undecided_of(&self, me: &ClientId, is_meant: impl Fn(&[u8], bool) -> bool) -> Result<Backlogs, Error> {
         let names = self.record.provisional_names.iter().map(|name| {
             let sender = if name.sender.0.is_empty() { me.as_bytes() } else { &name.sender.0 };
             (sender.to_vec(), EntryId(name.entry))
@@ -274,11 +278,12 @@ impl BranchWork<'_> {
     ) -> Result<(), Error> {
         let head = self.look_if_held(&self.record.state_id(), |mls| (Roster::of(mls), roles::of(mls)))?;
         let Some((roster, roles)) = head else { return Ok(()) };
-        let members = roster.ids();
+        let (members, admins) = (roster.ids(), self.admins_of_roster());
         for (sender, ids) in lists.iter().filter(|(sender, _)| members.contains(sender) && is_meant(sender)) {
             // A client has noted the departures of a commit that removes itself before it gets here.
             if *made_in == self.record.state_id() || !self.was_removed_since(sender, made_in)? {
-                let is_admin = has_role(roles.as_ref(), sender, Role::Admin);
+                let is_admin = has_role(roles.as_ref(), sender, Role::Admin)
+                    && admins.as_ref().is_none_or(|admins| admins.iter().any(|admin| admin == sender));
                 backlogs::write(self.db, &self.group, seq, sender, is_admin, ids)?;
             }
         }

@@ -74,6 +74,7 @@ pub(crate) fn learn(
             Some(Verdict { seq, dead: true }) => Place::Side { entry: id, seq },
         },
         index: None,
+        has_signed_out: false,
     };
     let name = work.shown_name();
     let taken = match &entry.content {

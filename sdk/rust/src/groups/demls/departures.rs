@@ -1,7 +1,8 @@
 //! Whether the posts of a removed device still count, if the log places them behind the removal.
 //!
 //! A gateway accepts such a post only while it has not heard of the removal. The post counts unless its author is banned, or its device was
-//! revoked and may be in a thief's hands. Edits, deletions and reactions count only if the removal has [listed](super::backlog) them.
+//! revoked and may be in a thief's hands. Edits, deletions and reactions count only if the removal has [listed](super::backlog) them, or
+//! if the device has signed out.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use group_log::{
     roles::{Role, Roles},
 };
 
-use super::work::BranchWork;
+use super::{history::Recorded, work::BranchWork};
 use crate::{
     error::Error,
     model::MemberId,
@@ -95,6 +96,14 @@ impl BranchWork<'_> {
             )?;
         }
         Ok(())
+    }
+
+    /// Whether a message's sender has only signed out since, and nobody has removed its owner.
+    pub(super) fn has_signed_out(&self, sender: &ClientId, recorded: Recorded) -> bool {
+        recorded.author_device == AuthorDevice::RetiredAfterwards
+            && self.decided_roster().is_some_and(|log| {
+                log.has_left(&Person::of(sender)) || log.holds(&Act::Invite(Person::of(sender)))
+            })
     }
 
     pub(super) fn are_posts_spared(&self, author: &ClientId) -> Result<bool, Error> {

@@ -149,6 +149,7 @@ fn committed(
         epoch: entry.epoch,
         place: Place::Canonical { seq: entry.seq },
         index: None,
+        has_signed_out: false,
     };
     let joining = work.record.status == Status::Joining;
     let before =
@@ -175,7 +176,7 @@ fn committed(
         work.note_departures(&gone, message, (at.epoch, work.look_at(&state, roles::of)?.as_ref()))?;
     }
     if let Some(author) = entry.author.as_ref().filter(|_| taken == Taken::Held) {
-        work.keeping_names(entry.seq, message, |work| {
+        work.keeping_listed(entry.seq, message, |work| {
             work.fold_won(entry.seq, state, (author, message), me)
         })?;
     } else {
@@ -295,10 +296,11 @@ fn said(
         epoch: entry.epoch,
         place: Place::Canonical { seq: entry.seq },
         index: None,
+        has_signed_out: entry.author.as_ref().is_some_and(|author| work.has_signed_out(author, recorded)),
     };
     decide(work, &made, message, Verdict { seq: entry.seq, dead: false }, recorded, me)?;
     if matches!(content, Content::Proposal { .. }) {
-        work.keeping_names(entry.seq, message, |work| {
+        work.keeping_listed(entry.seq, message, |work| {
             work.fold_proposed(entry.seq, &id, me);
             Ok(())
         })?;
@@ -387,7 +389,7 @@ fn put_aside(
             Some(Content::Proposal { message }) if work.is_processed(id)? => message,
             _ => &[],
         };
-        work.keeping_names(entry.seq, verified, |work| work.fold_lost(entry.seq, (*id, body), author, me))?;
+        work.keeping_listed(entry.seq, verified, |work| work.fold_lost(entry.seq, (*id, body), author, me))?;
         commits.extend(body.and_then(|body| LostCommit::of(work, *id, body)));
         if work.nodes.get(&id.as_state()).is_some_and(|node| node.is_own) {
             work.renew_keys();
@@ -414,6 +416,7 @@ fn lost(
         epoch: work.epoch_of(&body.parent),
         place: Place::Side { entry: id, seq: verdict.seq },
         index: Some(index),
+        has_signed_out: work.has_signed_out(&body.author, recorded),
     };
     match &body.content {
         Content::Commit(commit) => {
@@ -454,6 +457,7 @@ fn lost_without_body(work: &mut BranchWork<'_>, id: &EntryId, verdict: Verdict) 
             epoch: node.epoch,
             place,
             index: None,
+            has_signed_out: false,
         };
         debug_assert!(work.states.contains(&state));
         work.take_commit(&made, &[])?;

@@ -112,6 +112,7 @@ impl BranchWork<'_> {
             epoch: self.epoch_of(&body.parent),
             place: Place::Side { entry: id, seq },
             index: None,
+            has_signed_out: false,
         };
         if self.node(&id)?.is_some_and(|node| node.processed) {
             return Ok(());

@@ -128,7 +128,7 @@ impl BranchWork<'_> {
         let new = NewMessage {
             message,
             id,
-            is_void: refusal.is_some() || self.is_void(made, || Ok(header.kind))?,
+            is_void: refusal.is_some() || self.is_void(made, header.kind)?,
             header,
             rank,
             flags,
@@ -183,12 +183,13 @@ impl BranchWork<'_> {
                 let own = messages::own_at(self.db, &self.group, (rank, number))?;
                 self.note_failed(own, refusal);
             }
-            if self.listed(made)? == Some(true) {
+            let kind = messages::kind(self.db, &self.group, number)?;
+            if kind == Kind::Deletion && self.outlasts_role(made)? {
                 backlogs::note_admin(self.db, &self.group, number)?;
             }
             let is_void = refusal.is_some()
                 || recorded.author_device == AuthorDevice::Retired
-                || self.is_void(made, || Ok(messages::kind(self.db, &self.group, number)?))?;
+                || self.is_void(made, kind)?;
             timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), is_void)?;
         }
         stored.map_or(Ok(()), |(_, number)| self.repeat_late_deletion(made, number))
@@ -234,14 +235,15 @@ impl BranchWork<'_> {
 
     /// Whether the log has placed a message behind its sender's removal, which has neither listed nor [spared](super::departures) it. Somebody
     /// who was added on the message's branch is no member of the log's state either, but was not removed.
-    fn is_void(&self, made: &Made<'_>, kind: impl FnOnce() -> Result<Kind, Error>) -> Result<bool, Error> {
+    fn is_void(&self, made: &Made<'_>, kind: Kind) -> Result<bool, Error> {
         let aside = made.author.filter(|_| matches!(made.place, Place::Side { .. }));
         let Some(author) = aside.or(self.late_author(made)) else { return Ok(false) };
-        Ok(self.was_removed_since(author.as_bytes(), &made.parent)?
+        Ok(!made.has_signed_out
+            && self.was_removed_since(author.as_bytes(), &made.parent)?
             && self.listed(made)?.is_none()
             && !self.follows_lost_removal(author, made)?
             && !self.has_outlasted_lost_removal(author)?
-            && !(self.are_posts_spared(author)? && kind()?.is_item()))
+            && !(self.are_posts_spared(author)? && kind.is_item()))
     }
 
     /// Whether the log has removed a member after `state`, or after the state at which its branch begins.

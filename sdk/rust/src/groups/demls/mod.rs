@@ -14,6 +14,7 @@ mod follow;
 mod former;
 mod history;
 mod join;
+mod moderation;
 mod names;
 mod owed;
 mod predecessors;

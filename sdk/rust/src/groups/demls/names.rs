@@ -69,8 +69,8 @@ impl BranchWork<'_> {
     }
 
     /// Folds the handshake `message` at entry `seq`. If that takes the permission to rename from a device, the names that it
-    /// [lists](super::backlog) for that device still count: its author had read them.
-    pub(super) fn keeping_names(
+    /// [lists](super::backlog) for that device still count: its author had read them. So do the deletions of a former admin.
+    pub(super) fn keeping_listed(
         &mut self,
         seq: u64,
         message: &[u8],
@@ -84,7 +84,11 @@ impl BranchWork<'_> {
         let lists = Backlogs::of(message);
         let before: Vec<_> =
             lists.iter().map(|(sender, ids)| (permissions(self, sender), sender, ids)).collect();
+        let of_admins: Vec<_> = lists.iter().filter(|(sender, _)| self.is_of_admin(sender)).collect();
         fold(self)?;
+        for (_, ids) in of_admins.into_iter().filter(|(sender, _)| !self.is_of_admin(sender)) {
+            backlogs::add_deletions(self.db, &self.group, seq, ids)?;
+        }
         let is_taken = |had: [bool; 2], sender| {
             had.into_iter().zip(permissions(self, sender)).any(|(had, has)| had && !has)
         };
@@ -95,12 +99,9 @@ impl BranchWork<'_> {
     }
 
     /// Whether a name counts although its sender has lost the permission: that change has listed it, or the device has only signed out.
-    fn outlasts_permission(&self, made: &Made<'_>, recorded: Recorded, sender: &[u8]) -> Result<bool, Error> {
+    fn outlasts_permission(&self, made: &Made<'_>, sender: &[u8]) -> Result<bool, Error> {
         let Some(log) = self.decided_roster().filter(|_| !self.is_banned(sender)) else { return Ok(false) };
-        let has_signed_out = recorded.author_device == AuthorDevice::RetiredAfterwards
-            && Person::named(sender)
-                .is_some_and(|person| log.has_left(&person) || log.holds(&Act::Invite(person)));
-        Ok((has_signed_out && may_name(log.roster().roles(), sender))
+        Ok((made.has_signed_out && may_name(log.roster().roles(), sender))
             || backlogs::has_name(self.db, &self.group, &made.id)?)
     }
 
@@ -135,7 +136,7 @@ impl BranchWork<'_> {
                     holds: recorded.author_device != AuthorDevice::Retired
                         && (is_permitted
                             || self.awaits_right_to_name(sender)?
-                            || (reaches_all && self.outlasts_permission(made, recorded, sender)?)),
+                            || (reaches_all && self.outlasts_permission(made, sender)?)),
                     // A member who has joined since the name's branch began can go only by the head.
                     is_missed: recorded.is_late
                         || !is_permitted

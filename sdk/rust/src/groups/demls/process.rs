@@ -29,6 +29,8 @@ pub(super) struct Made<'e> {
     pub(super) place: Place,
     /// Its index in the mark that names it, if that is known.
     pub(super) index: Option<usize>,
+    /// The log places it behind its sender's sign-out, and nobody has removed that person.
+    pub(super) has_signed_out: bool,
 }
 
 /// What became of a commit.

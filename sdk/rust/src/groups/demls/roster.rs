@@ -6,9 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use group_log::{
     ClientId, Content, EntryId, StateId, flags,
     fork::BranchEntry,
-    merge::{
-        Act, AuthorDevice, Device, Handshake, MAX_OBSOLETE_REGISTERS, Outcome, Person, Replica, Seen, Tree,
-    },
+    merge::{Act, AuthorDevice, Device, Handshake, Outcome, Person, Replica, Seen, Tree},
 };
 use openmls::prelude::MlsGroup;
 
@@ -187,7 +185,12 @@ impl BranchWork<'_> {
         let has_room = undecided.len() < MAX_UNDECIDED_HANDSHAKES;
         match undecided.iter_mut().find(|(known, _)| known.entry == handshake.entry) {
             Some(known) => *known = (handshake, anchor),
-            None => undecided.extend(has_room.then_some((handshake, anchor))),
+            None if has_room => {
+                // A Welcome brings its commit ahead of those that were made while this client was out.
+                let child = undecided.iter().position(|(of, _)| of.parent == handshake.entry.as_state());
+                undecided.insert(child.unwrap_or(undecided.len()), (handshake, anchor));
+            }
+            None => {}
         }
     }
 
@@ -348,7 +351,7 @@ impl BranchWork<'_> {
                     .iter()
                     .all(|of| !outlook.awaited().contains(of) || outlook.tree().devices.contains(of))
         });
-        if self.decided_roster().is_some_and(|log| log.roster().stored_registers() > MAX_OBSOLETE_REGISTERS)
+        if self.decided_roster().is_some_and(Replica::awaits_stable)
             && let Some(Merged { log, .. }) = self.edit_roster()
         {
             Arc::make_mut(log).forget(position);

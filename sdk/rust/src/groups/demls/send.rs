@@ -84,8 +84,16 @@ pub(crate) fn answered(
     if is_known && !is_queued {
         return Ok(());
     }
-    let made =
-        Made { id, parent, author: Some(me), content: &content, epoch: item.epoch, place, index: None };
+    let made = Made {
+        id,
+        parent,
+        author: Some(me),
+        content: &content,
+        epoch: item.epoch,
+        place,
+        index: None,
+        has_signed_out: false,
+    };
     let before = work.shown_name();
     if is_queued {
         sent(work, item.id, &made, me)?;

@@ -61,6 +61,7 @@ impl BranchWork<'_> {
             epoch: self.epoch_of(parent),
             place,
             index,
+            has_signed_out: self.has_signed_out(author, recorded),
         };
         self.settle_message(&made, recorded, self.is_processed(&id)?)
     }

@@ -145,7 +145,7 @@ impl BranchWork<'_> {
         let is_justified = !statement.acts.is_empty() || (is_in_log && !devices(mls).any(is_unjustified));
         statement.seen.position = if is_justified { self.record.seq } else { 0 };
 
-        let lists = self.backlog_of_commit(plan, !statement.acts.iter().all(Act::allows), me.client_id())?;
+        let lists = self.backlog_of_commit(plan, &statement.acts, me.client_id())?;
         // Older clients do not find flags beside a list. The log has the lists of the removals that it has decided.
         let has_lists = !lists.is_empty()
             && (flags == Flags::default()

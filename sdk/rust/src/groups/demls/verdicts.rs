@@ -1,4 +1,4 @@
-//! Reports to the app each change by this person that the roster has refused or overridden.
+//! Reports to the app each change by this person that the roster has refused or overridden, and to an admin the refused removals of others.
 
 use std::collections::BTreeSet;
 
@@ -56,6 +56,7 @@ impl BranchWork<'_> {
         notices: &[merge::Notice],
         me: &ClientId,
     ) {
+        self.tell_admin(notices, me);
         let Some(log) = self.decided_roster() else { return };
         let state = handshake.entry.as_state();
         let is_here = |row: &StoredIntent| row.provisional_in() == Some(state);
@@ -123,6 +124,29 @@ impl BranchWork<'_> {
         self.notices.extend(withdrawn.into_iter().map(|member| Notice::InvitationWithdrawn { member }));
     }
 
+    /// Somebody is back or keeps a role, and the author may have no device left that could be told.
+    fn tell_admin(&mut self, notices: &[merge::Notice], me: &ClientId) {
+        let Some(log) = self.decided_roster().filter(|_| self.follows_roster()) else { return };
+        let own = Person::of(me);
+        let refused = notices.iter().filter_map(|notice| match notice {
+            merge::Notice::Refused {
+                entry,
+                act: act @ (Act::Remove(of) | Act::Ban(of) | Act::Demote(of)),
+                reason,
+            } if *reason != Refusal::TooOld && !log.holds(act) && *of != own => {
+                Some((log.author_of(entry).filter(|by| ![&own, of].contains(by))?, of))
+            }
+            _ => None,
+        });
+        let is_admin = log.roster().roles().is_none() || self.is_of_admin(me.as_bytes());
+        let refused: BTreeSet<_> = refused.filter(|_| is_admin).collect();
+        let refused = Vec::from_iter(refused.into_iter().map(|(by, of)| Notice::ChangeRefused {
+            by: by.as_bytes().to_vec(),
+            member: of.as_bytes().to_vec(),
+        }));
+        self.notices.extend(refused);
+    }
+
     /// The gateway was `asked` for its verdicts on these commits, and has `refused` a change of some.
     pub(crate) fn conclude_unjudged(&mut self, asked: &[Bytes], refused: &[Bytes]) -> Result<(), Error> {
         let members = self.roster(self.fork.current())?.unwrap_or_default();
@@ -147,7 +171,7 @@ impl BranchWork<'_> {
     }
 
     /// A client that is a member only on a branch cannot read the log's commits, so its roster lacks their decisions.
-    fn follows_roster(&self) -> bool {
+    pub(super) fn follows_roster(&self) -> bool {
         self.states.contains(&self.record.state_id())
     }
 

@@ -16,7 +16,10 @@ use std::{
     sync::Arc,
 };
 
-use group_log::{ClientId, Content, GroupId, fork::Item};
+use group_log::{
+    ClientId, Content, GroupId,
+    fork::{Item, Mark},
+};
 use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
 use rusqlite::Connection;
@@ -127,6 +130,13 @@ impl<'a> Work<'a> {
         self.heed_own_devices(notices, events, me);
         if self.record.state_id() != head {
             self.note_removals_in_log();
+        }
+        // A lost handshake or a proposal to leave changes the roster, and not the head.
+        let may_decide = matches!(
+            followed.entry.item,
+            Item::Mark(Mark::Side { .. } | Mark::Late { .. }) | Item::Content(Content::Proposal { .. })
+        );
+        if self.record.state_id() != head || (may_decide && matches!(self, Work::Branching(_))) {
             self.note_admins()?;
         }
         Ok(())

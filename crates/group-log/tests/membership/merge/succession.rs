@@ -1,0 +1,188 @@
+//! The only admin makes changes at a site, and then leaves or signs out. Its heir goes on.
+//!
+//! Invariant: the roster ends as the members at the site saw the group, whichever branch wins, and whenever the sign-out crosses.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use group_log::{
+    EntryId, StateId,
+    flags::Flags,
+    merge::{
+        Act, AuthorDevice, Handshake, Notice, Outcome, Person, Replica, Seen, SignedStatement, Statement,
+        Tree,
+    },
+    roles::{Role, Roles},
+};
+
+use super::replicas::{device, message};
+
+fn person(name: &str) -> Person {
+    device(name).person().clone()
+}
+
+fn start() -> Tree {
+    let mut roles = Roles::default();
+    roles.assign(b"ann", Role::Admin);
+    Tree { devices: ["ann", "cid", "dee", "eve"].map(device).into(), roles: Some(roles) }
+}
+
+/// Handshakes on top of the first state, each with the tree after it.
+#[derive(Clone)]
+struct Branch {
+    tree: Tree,
+    state: StateId,
+    handshakes: Vec<(Handshake, Tree)>,
+}
+
+impl Branch {
+    fn new() -> Self {
+        Branch { tree: start(), state: StateId([0; 32]), handshakes: Vec::new() }
+    }
+
+    fn place(&self) -> (EntryId, StateId, u64) {
+        (EntryId([self.handshakes.len() as u8 + 1; 32]), self.state, 1)
+    }
+
+    fn commit(&mut self, author: &str, data: &[u8], change: impl FnOnce(&mut Tree)) {
+        let (mut after, place) = (self.tree.clone(), self.place());
+        change(&mut after);
+        let members: Vec<Bytes> = after.devices.iter().map(|of| of.client().to_bytes()).collect();
+        after.roles = after.roles.map(|roles| roles.among(&members));
+        let handshake =
+            Handshake::commit(place, (device(author).client(), &message(data)), &self.tree, &after);
+        assert_eq!(Handshake::decode(&handshake.encode()).as_ref(), Ok(&handshake));
+        self.handshakes.push((handshake, after.clone()));
+        (self.tree, self.state) = (after, place.0.as_state());
+    }
+
+    fn decide(&mut self, author: &str, act: Act) {
+        let acts =
+            [act.clone()].into_iter().chain(matches!(act, Act::Invite(_)).then(|| Act::Admit(device("fay"))));
+        let statement =
+            Statement { acts: acts.collect(), seen: Seen { position: 1, queued: BTreeSet::new() } };
+        let data = SignedStatement { statement, signature: Bytes::new() }.authenticated_data(&[]);
+        self.commit(author, &data, |tree| {
+            tree.devices.retain(|of| !act.removes(of));
+            let roles = tree.roles.as_mut().unwrap();
+            match &act {
+                // She takes an empty leaf in front of the other members.
+                Act::Invite(_) => tree.devices.insert(1, device("fay")),
+                Act::Promote(of) => roles.assign(of.as_bytes(), Role::Admin),
+                Act::Ban(of) => roles.assign(of.as_bytes(), Role::Banned),
+                _ => {}
+            }
+        });
+    }
+
+    /// The commit of a proposal, or the removal of a device that has signed out.
+    fn remove_leaf(&mut self, name: &str) {
+        self.commit("cid", &Flags::REMOVES_GONE.encode_repair(0), |tree| {
+            tree.devices.retain(|of| *of != device(name))
+        });
+    }
+
+    fn leave(&mut self, name: &str) {
+        self.handshakes.push((Handshake::leave(self.place(), device(name), &self.tree), self.tree.clone()));
+        self.remove_leaf(name);
+    }
+
+    fn admin(&self) -> String {
+        String::from_utf8(self.tree.roles.as_ref().unwrap().holders(Role::Admin).next().unwrap().into())
+            .unwrap()
+    }
+
+    fn record(&self, log: &mut Replica, first: u64, wins: bool) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        for (seq, (handshake, after)) in (first..).zip(&self.handshakes) {
+            let (anchor, outcome) = match (wins, handshake.is_commit) {
+                (false, _) => (1, Outcome::Lost(AuthorDevice::RetiredAfterwards)),
+                (true, false) => (seq - 1, Outcome::Proposed),
+                (true, true) => (seq - 1, Outcome::Won(after)),
+            };
+            notices.extend(log.record(seq, anchor, handshake, outcome));
+            *log = Replica::decode(&log.encode()).unwrap();
+        }
+        notices.retain(|notice| !matches!(notice, Notice::Heir(_)));
+        notices
+    }
+}
+
+/// The people and the roles once Ann's leaf is gone, and the tree is repaired.
+fn repaired(log: &Replica) -> (BTreeSet<Person>, Option<Roles>) {
+    let mut tree = log.tree().clone();
+    tree.devices.retain(|of| *of != device("ann"));
+    let tree = log.roster().repair(&tree, log.awaited().iter().filter(|of| **of != device("ann")).cloned());
+    (tree.people().into_iter().collect(), tree.roles)
+}
+
+#[test]
+fn the_roster_ends_as_the_site_saw_the_group_after_its_last_admin_has_gone() {
+    let changes = [Act::Invite(person("fay")), Act::Promote(person("dee")), Act::Ban(person("bob"))];
+    for (chosen, signs_out, heir_acts) in (0..32).map(|bits| (bits & 7, bits & 8 != 0, bits & 16 != 0)) {
+        let mut ship = Branch::new();
+        for (_, act) in changes.iter().enumerate().filter(|(index, _)| chosen & 1 << index != 0) {
+            ship.decide("ann", act.clone());
+        }
+        if signs_out {
+            ship.remove_leaf("ann")
+        } else {
+            ship.leave("ann")
+        }
+        if heir_acts {
+            ship.decide(&ship.admin(), Act::Remove(person("eve")));
+        }
+        let expected = (BTreeSet::from_iter(ship.tree.people()), ship.tree.roles.clone());
+        for (wins, crosses_first) in [(true, false), (false, false), (false, signs_out)] {
+            let case = format!(
+                "{chosen:03b}, {signs_out}, {heir_acts}, wins: {wins}, crosses first: {crosses_first}"
+            );
+            let (mut log, mut shore) = (Replica::new(1, start()), Branch::new());
+            if crosses_first {
+                shore.remove_leaf("ann");
+                shore.commit("cid", &Flags::default().encode_repair(2), |_| {});
+                shore.handshakes.iter_mut().for_each(|(handshake, _)| handshake.entry.0[0] = 0xff);
+                shore.record(&mut log, 2, true);
+                log.forget(1);
+            }
+            assert_eq!(ship.record(&mut log, 2 + shore.handshakes.len() as u64, wins), [], "{case}");
+            assert_eq!(repaired(&log), expected, "{case}");
+            log.forget(100);
+            assert_eq!(repaired(&log), expected, "{case}");
+            assert!(!log.awaits_stable(), "{case}");
+            assert!(
+                log.holds(&Act::Remove(person("ann"))) || (signs_out && !wins && !crosses_first),
+                "{case}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_branch_names_no_heir_while_the_log_has_an_admin_with_a_device() {
+    let mut ship = Branch::new();
+    ship.remove_leaf("ann");
+    ship.decide("cid", Act::Remove(person("eve")));
+    let mut with_another_admin = Branch::new();
+    with_another_admin.decide("ann", Act::Promote(person("dee")));
+    let mut with_another_device = Branch::new();
+    with_another_device
+        .commit("ann", &Flags::default().encode_repair(1), |tree| tree.devices.push(device("ann/2")));
+    for mut shore in [with_another_admin, with_another_device] {
+        let mut log = Replica::new(1, start());
+        shore.handshakes[0].0.entry.0[0] = 0xff;
+        shore.record(&mut log, 2, true);
+        assert!(matches!(ship.record(&mut log, 3, false)[..], [Notice::Refused { .. }]));
+        assert!(log.holds(&Act::Demote(person("cid"))) && log.holds(&Act::Invite(person("eve"))));
+    }
+}
+
+#[test]
+fn a_handshake_of_version_1_is_read_without_a_succession() {
+    let mut ship = Branch::new();
+    ship.decide("ann", Act::Remove(person("eve")));
+    let (handshake, _) = &ship.handshakes[0];
+    let mut stored = handshake.encode();
+    assert_eq!((std::mem::replace(&mut stored[0], 1), stored.pop()), (2, Some(0)));
+    assert_eq!(Handshake::decode(&stored).as_ref(), Ok(handshake));
+}

@@ -1,0 +1,34 @@
+//! Whether a deletion is an admin's, in a group with branches.
+//!
+//! Invariant: the roster decides, and not the MLS state, which may await its repair. A deletion that the log places behind its sender's
+//! demotion or removal counts only if that has [listed](super::backlog) it.
+
+use group_log::merge::{Act, Person};
+
+use super::{process::Made, work::BranchWork};
+use crate::{error::Error, model::Place, store::backlogs};
+
+impl BranchWork<'_> {
+    /// `None` if this client has no roster that follows the log.
+    pub(crate) fn admins_of_roster(&self) -> Option<Vec<Vec<u8>>> {
+        let log = self.decided_roster().filter(|_| self.follows_roster())?;
+        Some(log.admin_devices().into_iter().map(Vec::from).collect())
+    }
+
+    /// Whether the roster has a device's owner as an admin.
+    pub(super) fn is_of_admin(&self, sender: &[u8]) -> bool {
+        Person::named(sender).zip(self.decided_roster()).is_some_and(|(of, log)| log.holds(&Act::Promote(of)))
+    }
+
+    /// Whether a deletion is an admin's although the admins after its entry may lack its sender.
+    pub(super) fn outlasts_role(&self, made: &Made<'_>) -> Result<bool, Error> {
+        let Some(sender) = made.author.filter(|of| !self.is_banned(of.as_bytes())) else { return Ok(false) };
+        // A later handshake in the same mark may take the role away.
+        let is_in_roster = matches!(made.place, Place::Side { .. })
+            && self.decided_roster().is_some_and(|log| log.includes(sender));
+        let sender = sender.as_bytes();
+        Ok(((is_in_roster || made.has_signed_out) && self.is_of_admin(sender))
+            || self.listed(made)? == Some(true)
+            || backlogs::has_deletion(self.db, &self.group, &made.id)?)
+    }
+}

@@ -1,0 +1,130 @@
+//! Admins delete and ban at a site.
+//!
+//! Invariant: the roster says whose deletion counts, whichever branch wins and whenever a member repairs the roles.
+
+use std::time::Duration;
+
+use mls_client::{
+    Notice, Rights, Role,
+    app::{Group, GroupStatus},
+};
+use tokio::time::sleep;
+
+use crate::{
+    backlogs::{add_thin_line, heal_until_reported, send_ballast},
+    branches::story::{heal, story_with},
+    reinvitations::{ANN, BOB, CID, DEE, EVE, NAMES, Story, shows},
+    support::{Service, impatient, simulate_with_a_site},
+    timeline_rules::say,
+    timelines::{exchange, handles},
+};
+
+/// Ann and Dee are admins, and Cid has posted "spam". Ends with the line cut.
+async fn begin(service: &Service) -> (Story<'_>, Vec<Group>, String) {
+    let (members, id) = story_with(service, &NAMES, impatient()).await;
+    members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+    members[ANN].set_member_rights(&id, Rights::ADMINS_ONLY).await.unwrap();
+    members[ANN].set_role(&id, members[DEE].id(), Role::Admin).await.unwrap();
+    let groups = handles(&members, &id);
+    let spam = say(&groups[CID], "spam").await;
+    exchange(&members, &id).await;
+    // The site copies the accounts of its residents.
+    sleep(Duration::from_secs(10)).await;
+    add_thin_line(service);
+    let story = Story { service, members, id };
+    story.cut().await;
+    (story, groups, spam)
+}
+
+#[test]
+fn an_admin_who_was_promoted_aboard_deletes_for_good() {
+    for (branch_loses, steps_down) in [(false, true), (true, false), (true, true)] {
+        simulate_with_a_site(async |service| {
+            let (story, groups, spam) = begin(service).await;
+            groups[DEE].set_role("eve", Role::Admin).await.unwrap();
+            send_ballast(&groups[BOB]).await;
+            story.finish(&[EVE]).await;
+            groups[EVE].delete_message(&spam).await.unwrap();
+            groups[EVE].flush().await.unwrap();
+            if steps_down {
+                groups[EVE].set_role("eve", Role::Member).await.unwrap();
+            }
+            if branch_loses {
+                groups[ANN].update().await.unwrap();
+            }
+            story.reconnect().await;
+            heal(service, &story.id, &story.members).await;
+            assert!(groups.iter().all(|group| !shows(group, "spam")), "{branch_loses}, {steps_down}");
+        });
+    }
+}
+
+#[test]
+fn a_deletion_does_not_count_behind_a_demotion_that_awaits_its_repair() {
+    simulate_with_a_site(async |service| {
+        let (story, groups, spam) = begin(service).await;
+        groups[DEE].set_role("ann", Role::Member).await.unwrap();
+        groups[CID].update().await.unwrap();
+        story.finish(&[ANN]).await;
+        story.reconnect().await;
+        // Ann has not read her demotion, and no member has run.
+        groups[ANN].delete_message(&spam).await.unwrap();
+        _ = groups[ANN].flush().await;
+        heal(service, &story.id, &story.members).await;
+        assert!(groups.iter().all(|group| shows(group, "spam")));
+    });
+}
+
+#[test]
+fn the_deletion_and_the_edit_of_an_admin_who_signs_out_count() {
+    simulate_with_a_site(async |service| {
+        let (story, groups, spam) = begin(service).await;
+        groups[EVE].update().await.unwrap();
+        send_ballast(&groups[BOB]).await;
+        let post = say(&groups[DEE], "draft").await;
+        groups[DEE].edit(&post, "final").await.unwrap();
+        groups[DEE].delete_message(&spam).await.unwrap();
+        groups[DEE].flush().await.unwrap();
+        story.members[DEE].transport.faults().has_accounts = true;
+        story.members[DEE].sign_out().await.unwrap();
+        groups[ANN].update().await.unwrap();
+        heal_until_reported(service, &story.id).await;
+        sleep(Duration::from_secs(5)).await;
+        story.members[CID].remove_gone(&story.id).await.unwrap();
+        assert!(!story.has(CID, DEE) && !shows(&groups[CID], "draft"));
+        service.stable(&story.id).await;
+        for reader in [ANN, CID, EVE] {
+            story.finish(&[reader]).await;
+            assert!(shows(&groups[reader], "final") && !shows(&groups[reader], "spam"), "{reader}");
+        }
+    });
+}
+
+#[test]
+fn admins_are_told_of_a_ban_that_does_not_count() {
+    simulate_with_a_site(async |service| {
+        let (story, groups, _) = begin(service).await;
+        groups[DEE].set_role("bob", Role::Banned).await.unwrap();
+        groups[ANN].set_role("dee", Role::Member).await.unwrap();
+        story.reconnect().await;
+        story.finish(&[ANN, CID]).await;
+        let refusal = Notice::ChangeRefused { by: b"dee".into(), member: b"bob".into() };
+        let is_told = |member: usize| story.members[member].notices(&story.id).unwrap().contains(&refusal);
+        assert_eq!([ANN, CID].map(is_told), [true, false]);
+    });
+}
+
+#[test]
+fn somebody_who_is_invited_aboard_after_a_ban_shows_member() {
+    simulate_with_a_site(async |service| {
+        let (story, groups, _) = begin(service).await;
+        let running = story.members[BOB].start();
+        groups[DEE].set_role("bob", Role::Banned).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        groups[DEE].set_role("bob", Role::Member).await.unwrap();
+        groups[DEE].invite(&["bob"]).await.unwrap();
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(groups[BOB].state().unwrap().status, GroupStatus::Member);
+        running.stop().await;
+    });
+}
