@@ -16,8 +16,6 @@ use crate::{
 
 /// The key of the list of names. No device has an empty id.
 const NAMES: &[u8] = b"";
-/// The key of the list of former admins' deletions. No device has so long an id.
-const DELETIONS: &[u8] = &[0; MAX_CLIENT_ID_BYTES + 1];
 
 /// An SQL condition: the row `m` of `messages` is listed, or is later than its sender's removal on a lost branch.
 pub(super) fn is_listed() -> String {
@@ -68,14 +66,34 @@ pub(crate) fn add_names(db: &Connection, group: &GroupId, seq: u64, ids: &[u8]) 
     add(db, group, seq, NAMES, &ids[..ids.len().min(MAX_PROVISIONAL_NAMES * ID_BYTES)])
 }
 
-/// Adds a list to the messages that count as an admin's although their senders have lost that role.
+/// The key of a former admin's list. No device has so long an id.
+fn key_of_deletions(sender: &[u8]) -> Vec<u8> {
+    [&[0; MAX_CLIENT_ID_BYTES], sender].concat()
+}
+
+/// Lets these deletions count as an admin's, although their sender has lost that role.
 pub(crate) fn add_deletions(
     db: &Connection,
     group: &GroupId,
     seq: u64,
+    sender: &[u8],
     ids: &[u8],
 ) -> Result<(), StoreError> {
-    add(db, group, seq, DELETIONS, ids)
+    let update = format!(
+        "UPDATE messages INDEXED BY undecided_deletions SET by_admin = 1
+         WHERE group_id = ?1 AND kind = 4 AND by_admin IS NULL AND position = ?2 AND sender = ?3 AND instr(?4, substr(entry_id, 1, {ID_BYTES}))"
+    );
+    db.execute(&update, params![group.as_bytes(), Rank::UNDECIDED.0, sender, ids])?;
+    add(db, group, seq, &key_of_deletions(sender), ids)
+}
+
+pub(crate) fn has_deletion(
+    db: &Connection,
+    group: &GroupId,
+    sender: &[u8],
+    entry: &EntryId,
+) -> Result<bool, StoreError> {
+    Ok(find(db, group, &key_of_deletions(sender), entry)?.is_some())
 }
 
 fn add(db: &Connection, group: &GroupId, seq: u64, key: &[u8], ids: &[u8]) -> Result<(), StoreError> {
@@ -84,10 +102,6 @@ fn add(db: &Connection, group: &GroupId, seq: u64, key: &[u8], ids: &[u8]) -> Re
         query.query_row(params![group.as_bytes(), key], |row| row.get(0)).optional()?;
     let all = ids.iter().copied().chain(older.unwrap_or_default());
     write(db, group, seq, key, false, &Vec::from_iter(all.take(MAX_BACKLOG_MESSAGES * ID_BYTES)))
-}
-
-pub(crate) fn has_deletion(db: &Connection, group: &GroupId, entry: &EntryId) -> Result<bool, StoreError> {
-    Ok(find(db, group, DELETIONS, entry)?.is_some())
 }
 
 pub(crate) fn has_name(db: &Connection, group: &GroupId, entry: &EntryId) -> Result<bool, StoreError> {
@@ -166,10 +180,12 @@ pub(crate) fn note_admin(db: &Connection, group: &GroupId, number: u64) -> Resul
 /// The devices that have a list, and whether the removal of each is owed.
 pub(crate) fn members(db: &Connection, group: &GroupId) -> Result<BTreeMap<Vec<u8>, bool>, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT member, is_owed FROM backlogs WHERE group_id = ?1 AND member NOT IN (?2, ?3)",
+        "SELECT member, is_owed FROM backlogs WHERE group_id = ?1 AND length(member) BETWEEN 1 AND ?2",
     )?;
     Ok(query
-        .query_map(params![group.as_bytes(), NAMES, DELETIONS], |row| Ok((row.get(0)?, row.get(1)?)))?
+        .query_map(params![group.as_bytes(), MAX_CLIENT_ID_BYTES as u32], |row| {
+            Ok((row.get(0)?, row.get(1)?))
+        })?
         .collect::<Result<_, _>>()?)
 }
 

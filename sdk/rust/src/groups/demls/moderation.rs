@@ -29,6 +29,6 @@ impl BranchWork<'_> {
         let sender = sender.as_bytes();
         Ok(((is_in_roster || made.has_signed_out) && self.is_of_admin(sender))
             || self.listed(made)? == Some(true)
-            || backlogs::has_deletion(self.db, &self.group, &made.id)?)
+            || backlogs::has_deletion(self.db, &self.group, sender, &made.id)?)
     }
 }

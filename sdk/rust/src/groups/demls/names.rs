@@ -86,8 +86,8 @@ impl BranchWork<'_> {
             lists.iter().map(|(sender, ids)| (permissions(self, sender), sender, ids)).collect();
         let of_admins: Vec<_> = lists.iter().filter(|(sender, _)| self.is_of_admin(sender)).collect();
         fold(self)?;
-        for (_, ids) in of_admins.into_iter().filter(|(sender, _)| !self.is_of_admin(sender)) {
-            backlogs::add_deletions(self.db, &self.group, seq, ids)?;
+        for (sender, ids) in of_admins.into_iter().filter(|(sender, _)| !self.is_of_admin(sender)) {
+            backlogs::add_deletions(self.db, &self.group, seq, sender, ids)?;
         }
         let is_taken = |had: [bool; 2], sender| {
             had.into_iter().zip(permissions(self, sender)).any(|(had, has)| had && !has)
