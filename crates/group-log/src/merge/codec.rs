@@ -42,13 +42,13 @@ fn decode<T: Stored>(
 impl Replica {
     /// Encodes the replica of a log for storage.
     pub fn encode(&self) -> Vec<u8> {
-        self.departed.write(self.fold.roster.doubts.write(self.write(Writer::new(VERSION)))).finish()
+        self.gone.write(self.fold.roster.doubts.write(self.write(Writer::new(VERSION)))).finish()
     }
 
     /// Decodes the output of [`Replica::encode`].
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
         decode("roster", bytes, |replica: &mut Self, reader| {
-            (replica.fold.roster.doubts, replica.departed) = (Stored::read(reader)?, Stored::read(reader)?);
+            (replica.fold.roster.doubts, replica.gone) = (Stored::read(reader)?, Stored::read(reader)?);
             Ok(())
         })
     }
@@ -128,12 +128,12 @@ structs! {
     Seen { position, queued }
     Statement { acts, seen }
     Handshake { entry, parent, is_commit, purpose, added; succession }
-    Succession { heir, gone }
+    Succession { heir, gone, remover }
     Write { entry, seq }
     Value { allows, writes, decided }
     Tree { devices, roles }
     Known { entry, parent, author, is_commit, is_canonical }
-    Replica { fold, tree, awaited, known; departed }
+    Replica { fold, tree, awaited, known; gone }
 }
 
 /// The variant's number, and its one field.

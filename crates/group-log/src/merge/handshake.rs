@@ -21,7 +21,7 @@ pub struct Handshake {
     pub purpose: Purpose,
     /// The devices that get a leaf.
     pub added: BTreeSet<Device>,
-    /// Set if it leaves its state without an admin.
+    /// Set if its state loses admins or their devices by it.
     pub succession: Option<Succession>,
 }
 
@@ -75,24 +75,26 @@ impl Handshake {
     ) -> Self {
         let old: BTreeSet<_> = before.devices.iter().collect();
         let added = after.devices.iter().filter(|device| !old.contains(device)).cloned().collect();
-        let author = before.device_of(author).cloned();
-        let purpose = match (flags::repair_position(message), Flags::of(message), author) {
-            _ if flags::is_external_commit(message) => Purpose::Join,
-            (Some(position), ..) => Purpose::Repair { position },
-            (_, flags, _) if flags.has(Flags::REPEATS_REMOVALS) => Purpose::Repair { position: 0 },
-            (_, flags, Some(author)) if !flags.has(Flags::REMOVES_GONE) => {
-                let inferred = || Statement {
-                    acts: before.decided_by(&author, after),
-                    seen: Seen { position: anchor, queued: BTreeSet::new() },
-                };
-                let statement = SignedStatement::of(message).map_or_else(inferred, |signed| signed.statement);
-                let sets_first_roles = before.roles.is_none() && after.roles.is_some();
-                Purpose::Decision { author, sets_first_roles, statement }
-            }
-            _ => Purpose::Repair { position: anchor },
-        };
+        let purpose =
+            match (flags::repair_position(message), Flags::of(message), before.device_of(author).cloned()) {
+                _ if flags::is_external_commit(message) => Purpose::Join,
+                (Some(position), ..) => Purpose::Repair { position },
+                (_, flags, _) if flags.has(Flags::REPEATS_REMOVALS) => Purpose::Repair { position: 0 },
+                (_, flags, Some(author)) if !flags.has(Flags::REMOVES_GONE) => {
+                    let inferred = || Statement {
+                        acts: before.decided_by(&author, after),
+                        seen: Seen { position: anchor, queued: BTreeSet::new() },
+                    };
+                    let statement =
+                        SignedStatement::of(message).map_or_else(inferred, |signed| signed.statement);
+                    let sets_first_roles = before.roles.is_none() && after.roles.is_some();
+                    Purpose::Decision { author, sets_first_roles, statement }
+                }
+                _ => Purpose::Repair { position: anchor },
+            };
         let commit = Handshake { purpose, added, ..Handshake::link(entry, parent) };
-        let succession = Succession::of(before, after, |of| commit.acts().any(|act| act.removes(of)));
+        let succession =
+            Succession::of(author, (before, after), |of| commit.acts().any(|act| act.removes(of)));
         Handshake { succession, ..commit }
     }
 
@@ -100,7 +102,7 @@ impl Handshake {
     pub fn leave((entry, parent, anchor): (EntryId, StateId, u64), author: Device, tree: &Tree) -> Self {
         let seen = Seen { position: anchor, queued: BTreeSet::new() };
         let statement = Statement { acts: [tree.departure_of(&author)].into(), seen };
-        let succession = Succession::of(tree, tree, |of| of.person() == author.person());
+        let succession = Succession::of(author.client(), (tree, tree), |of| of.person() == author.person());
         Handshake { succession, ..Handshake::stated_leave(entry, parent, author, statement) }
     }
 

@@ -25,8 +25,9 @@ pub struct Replica {
     pub(super) awaited: BTreeSet<Device>,
     /// The newest decisions, and the newest commits outside the canonical history.
     pub(super) known: VecDeque<Known>,
-    /// The members who have lost their last leaf without a decision, each with the sequence number of that commit.
-    pub(super) departed: BTreeMap<Person, u64>,
+    /// The devices that have lost their leaves without a decision, each with the sequence number of that commit: a member's last ones in
+    /// the log, and an admin's on a branch.
+    pub(super) gone: BTreeMap<Device, u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +78,7 @@ impl Replica {
     /// Starts from the state at the sequence number `seq`. It has no opinion on decisions that were made without knowing that state.
     pub fn new(seq: u64, tree: Tree) -> Self {
         let fold = Provisional::new(Roster::new(seq, tree.people(), tree.roles.as_ref()), seq);
-        Replica { fold, tree, awaited: BTreeSet::new(), known: VecDeque::new(), departed: BTreeMap::new() }
+        Replica { fold, tree, awaited: BTreeSet::new(), known: VecDeque::new(), gone: BTreeMap::new() }
     }
 
     /// Returns the roster.
@@ -104,10 +105,10 @@ impl Replica {
             Purpose::Join => seq,
         };
         let Outcome::Won(after) = outcome else { return self.decide(seq, anchor, handshake, outcome) };
-        // One who has departed and gets a leaf by a decision that this replica lacks does not get the old role back.
+        // One whose devices are gone, and who gets a leaf by a decision that this replica lacks does not get the old role back.
         let entering: BTreeSet<_> = handshake.added.iter().map(Device::person).collect();
-        let departed: BTreeSet<_> = self.departed.keys().cloned().collect();
-        self.drop_absent_members(|person, decided| match departed.contains(person) {
+        let departed = self.owners_of_gone();
+        self.drop_absent_members(false, |person, decided| match departed.contains(person) {
             true => decided == 0 && entering.contains(person),
             false => position > 0 && decided <= position,
         });
@@ -283,9 +284,11 @@ impl Replica {
         let mut notices = Vec::new();
         if let Some(decision) = &decision {
             // Somebody who returns does not get their old role back.
-            self.drop_absent_members(|person, _| decision.acts.contains(&Act::Invite(person.clone())));
-            if let Some(succession) = &handshake.succession {
-                self.fold.roster.put_first([succession.heir.clone()]);
+            self.drop_absent_members(!is_canonical, |person, _| {
+                decision.acts.contains(&Act::Invite(person.clone()))
+            });
+            if let Some(heir) = handshake.succession.as_ref().and_then(|of| of.heir.clone()) {
+                self.fold.roster.put_first([heir]);
             }
             notices = match seq {
                 Write::QUEUED => self.fold.push(decision),
@@ -294,8 +297,9 @@ impl Replica {
             self.await_devices(decision, &notices);
         }
         if let Some(succession) = handshake.succession.as_ref().filter(|_| !is_canonical) {
-            self.appoint_heir_of_branch(anchor, succession);
+            self.follow_succession((seq, anchor), succession);
         }
+        self.gone.retain(|device, _| !handshake.added.contains(device));
         self.awaited.extend(handshake.added.iter().cloned());
         let roster = &self.fold.roster;
         self.awaited.retain(|device| roster.admits(device));

@@ -12,46 +12,60 @@ use super::{
     Seen, Tree,
     tree::{first_roles, holders},
 };
-use crate::roles::{Role, Roles};
+use crate::{
+    ids::ClientId,
+    roles::{Right, Role, Roles},
+};
 
-/// What a handshake means for a state whose admins all go.
+/// What a handshake means for the admins of its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Succession {
-    /// The member with the lowest leaf index among those who stay.
-    pub(super) heir: Person,
-    /// The admins' devices that lose their leaves by it.
+    /// If they all go: the member with the lowest leaf index among those who stay.
+    pub(super) heir: Option<Person>,
+    /// Their devices that lose their leaves without a decision.
     pub(super) gone: BTreeSet<Device>,
+    /// The author, if it may remove admins in that state. From anybody else a gateway accepts that only for leaves that are due.
+    pub(super) remover: Option<Person>,
 }
 
 impl Succession {
-    /// `None` if an admin of `before` has a leaf in `after` that does not have to go.
-    pub(super) fn of(before: &Tree, after: &Tree, has_to_go: impl Fn(&Device) -> bool) -> Option<Self> {
-        let admins = holders(Some(before.roles.as_ref()?), Role::Admin);
-        let is_admin = |device: &&Device| admins.contains(device.person());
-        if !after.devices.iter().filter(is_admin).all(&has_to_go) {
-            return None;
-        }
-        let kept: BTreeSet<_> = after.devices.iter().collect();
-        let heir = before.devices.iter().find(|of| kept.contains(of) && !has_to_go(of))?.person().clone();
-        let gone = before.devices.iter().filter(is_admin).filter(|of| !kept.contains(of));
-        Some(Succession { heir, gone: gone.cloned().collect() })
+    /// `is_decided` says whom the handshake takes out by a decision. `None` if it means nothing for the admins.
+    pub(super) fn of(
+        author: &ClientId,
+        (before, after): (&Tree, &Tree),
+        is_decided: impl Fn(&Device) -> bool,
+    ) -> Option<Self> {
+        let roles = before.roles.as_ref()?;
+        let is_admin = |device: &&Device| roles.role(device.client().as_bytes()) == Role::Admin;
+        let kept: BTreeSet<_> = after.devices.iter().filter(|of| !is_decided(of)).collect();
+        let gone = before.devices.iter().filter(is_admin).filter(|of| !kept.contains(of) && !is_decided(of));
+        let needs_heir = !kept.iter().any(is_admin);
+        let heir = before.devices.iter().find(|of| needs_heir && kept.contains(of));
+        let (heir, gone) = (heir.map(|of| of.person().clone()), BTreeSet::from_iter(gone.cloned()));
+        let remover = roles.check(author.as_bytes(), Right::GiveRoles).is_ok().then(|| Person::of(author));
+        (heir.is_some() || !gone.is_empty()).then_some(Succession { heir, gone, remover })
     }
 }
 
 impl Replica {
     /// Returns whether a `Stable` mark can change the replica.
     pub fn awaits_stable(&self) -> bool {
-        !self.departed.is_empty() || self.roster().stored_registers() > MAX_OBSOLETE_REGISTERS
+        !self.gone.is_empty() || self.roster().stored_registers() > MAX_OBSOLETE_REGISTERS
     }
 
     /// Folds a `Stable` mark.
     pub fn forget(&mut self, stable: u64) {
-        let ended = self.departed.extract_if(.., |_, since| *since <= stable);
-        let ended: BTreeSet<_> = ended.map(|(person, _)| person).collect();
+        let ended = self.gone.extract_if(.., |_, since| *since <= stable);
+        let ended: BTreeSet<_> = ended.map(|(device, _)| device.person().clone()).collect();
         if !ended.is_empty() {
-            self.drop_absent_members(|person, _| ended.contains(person));
+            let waiting = self.owners_of_gone();
+            self.drop_absent_members(false, |person, _| ended.contains(person) && !waiting.contains(person));
         }
         self.fold.roster.forget(stable);
+    }
+
+    pub(super) fn owners_of_gone(&self) -> BTreeSet<Person> {
+        self.gone.keys().map(Device::person).cloned().collect()
     }
 
     /// Returns the roles that a state with these clients should have, after one with the roles `held`.
@@ -87,17 +101,22 @@ impl Replica {
             if staying.contains(person) || !roster.admits(device) {
                 return true;
             }
-            self.departed.insert(person.clone(), seq);
+            self.gone.insert(device.clone(), seq);
             roster.value(&Register::Member(person.clone())).writes.iter().any(|write| write.entry.is_some())
         });
     }
 
     /// Ends the membership of such people who neither have a leaf nor await one, because their devices are gone. The filter also gets the
-    /// sequence number of the last decision about the person.
-    pub(super) fn drop_absent_members(&mut self, is_meant: impl Fn(&Person, u64) -> bool) {
+    /// sequence number of the last decision about the person. On a branch, the leaves that a branch has removed do not count.
+    pub(super) fn drop_absent_members(
+        &mut self,
+        is_on_branch: bool,
+        is_meant: impl Fn(&Person, u64) -> bool,
+    ) {
         let roster = &mut self.fold.roster;
+        let devices = self.tree.devices.iter().chain(&self.awaited);
         let present: BTreeSet<_> =
-            self.tree.devices.iter().chain(&self.awaited).map(Device::person).collect();
+            devices.filter(|of| !(is_on_branch && self.gone.contains_key(of))).map(Device::person).collect();
         let absent = roster.people().filter(|person| {
             !present.contains(person)
                 && is_meant(person, roster.value(&Register::Member((*person).clone())).decided)
@@ -111,7 +130,7 @@ impl Replica {
             roster.replace(Register::Member(person), 0, false);
         }
         roster.name_heir(0);
-        self.departed.retain(|of, _| roster.allows(&Register::Member(of.clone())) && !present.contains(of));
+        self.gone.retain(|device, _| roster.admits(device));
     }
 
     /// An admin who [stands in](Replica::roles_for) and uses the role keeps it. Otherwise a group whose admin cannot be added has none.
@@ -130,17 +149,33 @@ impl Replica {
         }
     }
 
-    /// A commit outside the canonical history has removed the last devices of its admins. Its heir becomes an admin, unless the roster's
-    /// admins have other devices, or the log has refused their removal.
-    pub(super) fn appoint_heir_of_branch(&mut self, anchor: u64, Succession { heir, gone }: &Succession) {
-        let roster = &mut self.fold.roster;
-        let is_admin =
+    /// Folds a succession outside the canonical history. Its heir becomes an admin if the roster's admins have no device left.
+    ///
+    /// A leaf is not gone if the log has refused its removal, or if its remover has lost the permission that the gateway went by.
+    pub(super) fn follow_succession(&mut self, (seq, anchor): (u64, u64), succession: &Succession) {
+        let (roster, Succession { heir, gone, remover }) = (&mut self.fold.roster, succession);
+        if roster.is_too_old(&Seen { position: anchor, ..Seen::default() }) {
+            return;
+        }
+        let has_right = |by: &Person| {
+            roster.allows(&Register::Member(by.clone()))
+                && roster.roles().is_some_and(|roles| roles.check(by.as_bytes(), Right::GiveRoles).is_ok())
+        };
+        if remover.as_ref().is_none_or(has_right) {
+            let is_refused = |of: &Device| self.awaited.contains(of) && self.tree.devices.contains(of);
+            let gone = gone.iter().filter(|of| roster.admits(of) && !is_refused(of));
+            self.gone.extend(gone.map(|device| (device.clone(), seq)));
+        }
+        let is_of_admin =
             |of: &&Device| roster.allows(&Register::Admin(of.person().clone())) && roster.admits(of);
-        let is_gone =
-            |of: &Device| gone.contains(of) && !(self.awaited.contains(of) && self.tree.devices.contains(of));
-        if !gone.is_empty()
-            && !roster.is_too_old(&Seen { position: anchor, ..Seen::default() })
-            && self.tree.devices.iter().chain(&self.awaited).filter(is_admin).all(is_gone)
+        if let Some(heir) = heir
+            && self
+                .tree
+                .devices
+                .iter()
+                .chain(&self.awaited)
+                .filter(is_of_admin)
+                .all(|of| self.gone.contains_key(of))
             && roster.check_target(&Act::Promote(heir.clone())).is_ok()
             && !roster.allows(&Register::Admin(heir.clone()))
         {

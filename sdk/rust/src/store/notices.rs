@@ -116,7 +116,8 @@ pub enum Notice {
         reason: String,
     },
     /// Another person's removal, ban or demotion on a branch does not count, because they had lost the
-    /// permission or their device. Admins receive this notice, and all members of a group without roles.
+    /// permission or their device. Admins receive this notice. All members do if the device was revoked, or
+    /// the group has no roles.
     ChangeRefused {
         /// The person who has made the change.
         #[serde(with = "hexed")]

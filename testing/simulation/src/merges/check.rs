@@ -63,7 +63,8 @@ impl Crew<'_> {
     }
 
     /// The group has come to rest after a step. A device that has asked to leave is a member until the log removes it.
-    pub(super) fn check_statuses(&mut self, label: &str, evicted: &[Place]) {
+    pub(super) fn check_statuses(&self, label: &str, evicted: &[Place]) -> Vec<String> {
+        let mut faults = Vec::new();
         // Clients drop the changes of an evicted gateway until it has reported them.
         for place in Place::ALL.into_iter().filter(|place| !evicted.contains(place)) {
             for device in self.running_at(place) {
@@ -78,13 +79,14 @@ impl Crew<'_> {
                     && !self.devices[device.0].has_left
                     && !may_be_ahead
                 {
-                    self.faults.push(format!(
+                    faults.push(format!(
                         "status: {} is out after step {label}, and shows member",
                         self.cast.name(device)
                     ));
                 }
             }
         }
+        faults
     }
 
     fn check_roster(&self, shown: &Shown, faults: &mut Vec<String>) {

@@ -152,7 +152,13 @@ impl History<'_> {
             _ => {}
         }
         self.settle(QUIET).await?;
-        self.crews.iter_mut().for_each(|crew| crew.check_statuses(label, &self.evicted));
+        if self.crews.iter().any(|crew| !crew.check_statuses(label, &self.evicted).is_empty()) {
+            // An app that catches up at a disconnected gateway may be waiting for a call to time out.
+            self.settle(QUIET_AFTER_HEAL).await?;
+            for crew in &mut self.crews {
+                crew.faults.extend(crew.check_statuses(label, &self.evicted));
+            }
+        }
         Ok(())
     }
 

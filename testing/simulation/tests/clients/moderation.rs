@@ -14,7 +14,7 @@ use crate::{
     backlogs::{add_thin_line, heal_until_reported, send_ballast},
     branches::story::{heal, story_with},
     reinvitations::{ANN, BOB, CID, DEE, EVE, NAMES, Story, shows},
-    support::{Service, impatient, simulate_with_a_site},
+    support::{SITES, Service, impatient, simulate_with_a_site},
     timeline_rules::say,
     timelines::{exchange, handles},
 };
@@ -126,5 +126,31 @@ fn somebody_who_is_invited_aboard_after_a_ban_shows_member() {
         sleep(Duration::from_secs(20)).await;
         assert_eq!(groups[BOB].state().unwrap().status, GroupStatus::Member);
         running.stop().await;
+    });
+}
+
+#[test]
+fn an_heir_at_an_evicted_site_tells_everybody_its_name_for_the_group() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = story_with(service, &NAMES, impatient()).await;
+        members[ANN].set_member_rights(&id, Rights::ADMINS_ONLY).await.unwrap();
+        members[ANN].set_role(&id, members[DEE].id(), Role::Admin).await.unwrap();
+        members[ANN].set_role(&id, members[ANN].id(), Role::Member).await.unwrap();
+        exchange(&members, &id).await;
+        let story = Story { service, members, id };
+        let (id, members) = (&story.id, &story.members);
+        story.cut().await;
+        members[DEE].set_role(id, members[EVE].id(), Role::Admin).await.unwrap();
+        members[DEE].leave(id).await.unwrap();
+        story.finish(&[EVE]).await;
+        members[EVE].rename(id, "aboard").await.unwrap();
+        members[ANN].update(id).await.unwrap();
+        service.evict(SITES - 1).await;
+        service.stable(id).await;
+        story.finish(&[ANN, CID]).await;
+        story.reconnect().await;
+        story.run(EVE).await;
+        story.finish(&[ANN]).await;
+        assert_eq!(members[ANN].shared_name(id).unwrap().as_deref(), Some("aboard"));
     });
 }

@@ -69,6 +69,7 @@ impl Branch {
                 // She takes an empty leaf in front of the other members.
                 Act::Invite(_) => tree.devices.insert(1, device("fay")),
                 Act::Promote(of) => roles.assign(of.as_bytes(), Role::Admin),
+                Act::Demote(of) => roles.assign(of.as_bytes(), Role::Member),
                 Act::Ban(of) => roles.assign(of.as_bytes(), Role::Banned),
                 _ => {}
             }
@@ -77,7 +78,8 @@ impl Branch {
 
     /// The commit of a proposal, or the removal of a device that has signed out.
     fn remove_leaf(&mut self, name: &str) {
-        self.commit("cid", &Flags::REMOVES_GONE.encode_repair(0), |tree| {
+        let committer = if name == "cid" { "eve" } else { "cid" };
+        self.commit(committer, &Flags::REMOVES_GONE.encode_repair(0), |tree| {
             tree.devices.retain(|of| *of != device(name))
         });
     }
@@ -103,7 +105,8 @@ impl Branch {
             notices.extend(log.record(seq, anchor, handshake, outcome));
             *log = Replica::decode(&log.encode()).unwrap();
         }
-        notices.retain(|notice| !matches!(notice, Notice::Heir(_)));
+        // These are about heirs, and no author is told of them.
+        notices.retain(|notice| !matches!(notice, Notice::Heir(_) | Notice::Overridden { entry: None, .. }));
         notices
     }
 }
@@ -185,4 +188,52 @@ fn a_handshake_of_version_1_is_read_without_a_succession() {
     let mut stored = handshake.encode();
     assert_eq!((std::mem::replace(&mut stored[0], 1), stored.pop()), (2, Some(0)));
     assert_eq!(Handshake::decode(&stored).as_ref(), Ok(handshake));
+}
+
+#[test]
+fn the_heir_of_several_admins_who_go_one_after_another_keeps_its_changes() {
+    for (was_promoted, leaves) in (0..8).map(|bits| (bits & 1 != 0, [bits & 2 != 0, bits & 4 != 0])) {
+        let mut ship = Branch::new();
+        if was_promoted {
+            ship.decide("ann", Act::Promote(person("cid")));
+        }
+        for (name, leaves) in ["ann", "cid"].into_iter().zip(leaves) {
+            if leaves { ship.leave(name) } else { ship.remove_leaf(name) }
+        }
+        ship.decide("dee", Act::Ban(person("eve")));
+        for wins in [true, false] {
+            let mut log = Replica::new(1, start());
+            assert_eq!(ship.record(&mut log, 2, wins), [], "{was_promoted}, {leaves:?}, {wins}");
+            assert!(log.holds(&Act::Ban(person("eve"))) && log.holds(&Act::Promote(person("dee"))));
+        }
+    }
+}
+
+#[test]
+fn an_admin_who_has_signed_out_and_is_invited_again_is_no_admin() {
+    for wins in [true, false] {
+        let (mut ship, mut log, new) = (Branch::new(), Replica::new(1, start()), device("ann/2"));
+        ship.remove_leaf("ann");
+        let acts = [Act::Invite(person("ann")), Act::Admit(new.clone())].into();
+        let statement = Statement { acts, seen: Seen { position: 1, queued: BTreeSet::new() } };
+        let data = SignedStatement { statement, signature: Bytes::new() }.authenticated_data(&[]);
+        ship.commit("cid", &data, |tree| tree.devices.push(new));
+        assert_eq!(ship.record(&mut log, 2, wins), []);
+        assert!(log.holds(&Act::Invite(person("ann"))) && log.holds(&Act::Demote(person("ann"))), "{wins}");
+    }
+}
+
+#[test]
+fn a_demoted_admin_cannot_name_an_heir_by_claiming_that_the_other_admin_is_gone() {
+    let mut first = start();
+    first.roles.as_mut().unwrap().assign(b"cid", Role::Admin);
+    let mut log = Replica::new(1, first.clone());
+    let [mut shore, mut ship] = [(); 2].map(|()| Branch { tree: first.clone(), ..Branch::new() });
+    shore.decide("ann", Act::Demote(person("cid")));
+    shore.handshakes[0].0.entry.0[0] = 0xff;
+    shore.record(&mut log, 2, true);
+    ship.remove_leaf("ann");
+    ship.leave("cid");
+    ship.record(&mut log, 3, false);
+    assert!(log.holds(&Act::Demote(person("dee"))));
 }

@@ -151,8 +151,8 @@ impl Account<'_> {
         self.state.version.send_replace(Some(version));
     }
 
-    /// This device has joined a group. Another one may have answered the invitation before this one read the
-    /// account.
+    /// This device has joined a group, or was removed from one. The person's part in it may have changed before
+    /// this device read the account.
     pub(crate) fn doubt_account(&self) -> Result<(), Error> {
         self.state.version.send_modify(|_| ());
         Ok(self.with_store(|store| account::forget_versions(store.db()))?)

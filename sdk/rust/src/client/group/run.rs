@@ -12,8 +12,9 @@ use crate::{
     event::EventKind,
     intents::{Goal, RevokedMembers},
     limits::{LOST_BRANCH_WAIT, PROPOSAL_COMMIT_DELAY, WAY_BACK_INTERVAL},
+    model::LeftReason,
     runtime::{Instant, sleep, timeout_at},
-    store::OutboxItem,
+    store::{GroupRecord, OutboxItem, Status},
 };
 
 impl GroupDriver<'_> {
@@ -33,8 +34,20 @@ impl GroupDriver<'_> {
             }
             self.finish_forgetting();
             if !Box::pin(self.wait_for_way_back(&mut tried_at)).await {
-                return;
+                return self.look_for_later_invitation();
             }
+        }
+    }
+
+    /// A site that did not know this device may have invited its person again, before the device has read its removal.
+    fn look_for_later_invitation(&self) {
+        let is_removed = |record: GroupRecord| {
+            record.may_branch() && matches!(record.status, Status::Left(LeftReason::Removed { .. }))
+        };
+        if self.record().is_ok_and(is_removed)
+            && let Err(error) = self.account().doubt_account()
+        {
+            tracing::debug!(%error, "the person's groups are not listed again");
         }
     }
 

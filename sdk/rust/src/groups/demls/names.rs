@@ -129,7 +129,9 @@ impl BranchWork<'_> {
                     ahead.iter().chain([&members]).any(|of| of.since(&readers).next().is_some())
                 };
                 let is_permitted = self.may_name_at_head(sender, &members, roles.as_ref());
-                let may_retell = self.may_name_at_head(me.as_bytes(), &members, roles.as_ref());
+                // The only members who can read a late name may be those whose role awaits its repair.
+                let may_retell = self.may_name_at_head(me.as_bytes(), &members, roles.as_ref())
+                    || (recorded.is_late && self.awaits_right_to_name(me.as_bytes())?);
                 // Not all members can read a late name, so it counts only through somebody who may resend it.
                 let reaches_all = may_retell || !recorded.is_late;
                 Judgement {

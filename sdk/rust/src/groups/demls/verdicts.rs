@@ -56,7 +56,7 @@ impl BranchWork<'_> {
         notices: &[merge::Notice],
         me: &ClientId,
     ) {
-        self.tell_admin(notices, me);
+        self.tell_of_refusals(notices, me);
         let Some(log) = self.decided_roster() else { return };
         let state = handshake.entry.as_state();
         let is_here = |row: &StoredIntent| row.provisional_in() == Some(state);
@@ -125,21 +125,27 @@ impl BranchWork<'_> {
     }
 
     /// Somebody is back or keeps a role, and the author may have no device left that could be told.
-    fn tell_admin(&mut self, notices: &[merge::Notice], me: &ClientId) {
+    fn tell_of_refusals(&mut self, notices: &[merge::Notice], me: &ClientId) {
         let Some(log) = self.decided_roster().filter(|_| self.follows_roster()) else { return };
-        let own = Person::of(me);
+        let (own, is_admin) =
+            (Person::of(me), log.roster().roles().is_none() || self.is_of_admin(me.as_bytes()));
+        // Without its author the group may have no admin yet.
+        let is_told = |reason| match reason {
+            Refusal::TooOld => false,
+            Refusal::DeviceIsOut => true,
+            _ => is_admin,
+        };
         let refused = notices.iter().filter_map(|notice| match notice {
             merge::Notice::Refused {
                 entry,
                 act: act @ (Act::Remove(of) | Act::Ban(of) | Act::Demote(of)),
                 reason,
-            } if *reason != Refusal::TooOld && !log.holds(act) && *of != own => {
+            } if is_told(*reason) && !log.holds(act) && *of != own => {
                 Some((log.author_of(entry).filter(|by| ![&own, of].contains(by))?, of))
             }
             _ => None,
         });
-        let is_admin = log.roster().roles().is_none() || self.is_of_admin(me.as_bytes());
-        let refused: BTreeSet<_> = refused.filter(|_| is_admin).collect();
+        let refused: BTreeSet<_> = refused.collect();
         let refused = Vec::from_iter(refused.into_iter().map(|(by, of)| Notice::ChangeRefused {
             by: by.as_bytes().to_vec(),
             member: of.as_bytes().to_vec(),
