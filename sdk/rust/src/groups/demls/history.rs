@@ -237,9 +237,10 @@ impl BranchWork<'_> {
     /// who was added on the message's branch is no member of the log's state either, but was not removed.
     fn is_void(&self, made: &Made<'_>, kind: Kind) -> Result<bool, Error> {
         let aside = made.author.filter(|_| matches!(made.place, Place::Side { .. }));
-        let Some(author) = aside.or(self.late_author(made)) else { return Ok(false) };
-        Ok(!made.has_signed_out
-            && self.was_removed_since(author.as_bytes(), &made.parent)?
+        let Some(author) = aside.or(self.late_author(made)).filter(|_| !made.has_signed_out) else {
+            return Ok(false);
+        };
+        Ok(self.was_removed_since(author.as_bytes(), &made.parent)?
             && self.listed(made)?.is_none()
             && !self.follows_lost_removal(author, made)?
             && !self.has_outlasted_lost_removal(author)?
