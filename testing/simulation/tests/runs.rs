@@ -59,7 +59,12 @@ fn the_rare_histories_of_members_and_roles_keep_every_invariant() {
         3396, 3209, 3315, 3494, 3707, 3746, 3850, 3904, 3933, 3942, 4037, 4090, 4209, 4218, 4220, 4249, 5021,
         5032, 5260, 5294, 5201, 5502, 5531, 5596, 5755, 5811, 5867, 5883, 5908, 5916, 6089, 6445, 6511, 6614,
     ];
-    rare.into_iter().for_each(merges);
+    // This test ends last, and would leave the other processor idle for minutes.
+    std::thread::scope(|scope| {
+        for half in rare.chunks(rare.len().div_ceil(2)) {
+            scope.spawn(|| half.iter().copied().for_each(merges));
+        }
+    });
 }
 
 fn merges(seed: u64) {
