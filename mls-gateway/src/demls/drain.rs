@@ -311,6 +311,11 @@ impl Lane<'_> {
                     device = AuthorDevice::RetiredAfterwards;
                 }
             }
+            if let (AuthorDevice::Unknown, Some(directory)) = (device, self.directory)
+                && self.group.confirms_author(directory, &entry).await?
+            {
+                device = AuthorDevice::Current;
+            }
             facts.author_device = device as i32;
             judged.push((entry, facts));
         }

@@ -13,7 +13,7 @@ use group_log::{
         Accounts, Change, Denial, Doors, Due, Effect, Event, Evidence, Handshake, Leaf, Life, LostRemovals,
         Mark, NoAccounts, Origin, Recipient, Route, Stamp, State, Stay, Tree, due_leaves,
     },
-    merge::{AuthorDevice, Device, Register, Replica},
+    merge::{AuthorDevice, Device, Register, Replica, SignedStatement},
 };
 
 use super::{
@@ -217,6 +217,33 @@ impl Group {
             }
         }
         Ok(device)
+    }
+
+    /// Whether a decision is by a device that a branch has added, and that the directory confirms. If a member has carried that branch
+    /// elsewhere before this site has reported the device, the log has removed its leaf as unproven.
+    pub(super) async fn confirms_author(
+        self: &Arc<Self>,
+        directory: &Directory,
+        entry: &BranchEntry,
+    ) -> Result<bool, GatewayError> {
+        let message = match &entry.content {
+            Content::Commit(commit) if entry.facts.author.is_some() => &commit.message,
+            Content::Proposal { message } => message,
+            _ => return Ok(false),
+        };
+        let decides = SignedStatement::of(message).is_some_and(|signed| !signed.statement.acts.is_empty());
+        let signer = Outline::of(message).and_then(|outline| outline.sender);
+        let Some(index) = signer.filter(|_| decides && self.is_site()) else { return Ok(false) };
+        let state = self.membership_for(Route::Recorded, &entry.parent, Some(index)).await?;
+        let Tree::Known(leaves) = &state.tree else { return Ok(false) };
+        let is_unconfirmed = |leaf: &&Leaf| {
+            leaf.client.as_ref() == Some(&entry.author)
+                && leaf.stamp.is_some_and(|of| of.generation.is_none())
+        };
+        match leaves.get(&index).filter(is_unconfirmed) {
+            Some(leaf) => directory.is_current_key(&entry.author, &leaf.key).await,
+            None => Ok(false),
+        }
     }
 
     /// Whether the log has removed the leaf that signed a proposal in one of the log's states. Any member can upload a copy of such a

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use concordat_proto::ordering::v1::{KeyVerdict, SignatureKey};
 use group_log::{
     ClientId,
@@ -115,6 +116,17 @@ impl Directory {
             Decision::Unknown(missing) => Err(missing),
         })
         .await
+    }
+
+    /// Asks whether a key is that of the device which has this name now.
+    pub(crate) async fn is_current_key(&self, client: &ClientId, key: &Bytes) -> Result<bool, GatewayError> {
+        let query = KeyQuery { client: client.clone(), key: key.clone(), adder: client.clone() };
+        Ok(match Box::pin(self.ask([query].into())).await?.pop() {
+            Some((_, KeyCheck::Answered { proof: Proof::Uploaded, generation })) => {
+                self.locally(|accounts| accounts.life(client, generation) == Life::Current)
+            }
+            _ => false,
+        })
     }
 
     /// Whether an account under this client's name was ever deleted.

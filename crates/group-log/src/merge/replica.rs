@@ -62,12 +62,15 @@ pub enum AuthorDevice {
     RetiredAfterwards = 1,
     /// The device was revoked elsewhere, so the commit does not count.
     Retired = 2,
+    /// The directory has confirmed the device's key, so the handshake counts even if the log has removed its leaf as unproven. That happens if
+    /// the leaf reaches the log before its site has reported the device.
+    Current = 3,
 }
 
 impl AuthorDevice {
     /// Returns the value with this number. An unknown number says nothing.
     pub fn from_index(index: i32) -> Self {
-        [Self::RetiredAfterwards, Self::Retired]
+        [Self::RetiredAfterwards, Self::Retired, Self::Current]
             .into_iter()
             .find(|of| *of as i32 == index)
             .unwrap_or_default()
@@ -388,10 +391,14 @@ impl Replica {
         let has_old_leaf = self.awaited.contains(device)
             && self.tree.devices.contains(device)
             && self.has_returned_on_branch(device.person());
-        let is_later =
-            |write: &Write| !write.is_in(seen) && (has_old_leaf || write.entry.is_none_or(is_canonical));
+        // A proposal names the commit that has added its author, which may be the repair of an earlier invitation.
+        let before_welcome = self.known.iter().rev().skip_while(|known| !seen.queued.contains(&known.entry));
+        let before_welcome = BTreeSet::from_iter(before_welcome.map(|known| known.entry));
+        let is_seen =
+            |write: &Write| write.is_in(seen) || write.entry.is_some_and(|of| before_welcome.contains(&of));
+        let is_later = |write: &Write| has_old_leaf || write.entry.is_none_or(is_canonical);
         // While an invitation that it has seen still holds, the membership is the same.
-        value.allows && value.writes.iter().any(is_later) && !value.writes.iter().any(|of| of.is_in(seen))
+        value.allows && value.writes.iter().any(is_later) && !value.writes.iter().any(is_seen)
     }
 
     /// The decisions that a handshake builds on. Its author has seen their result, even if it joined after them.

@@ -103,10 +103,7 @@ impl Mapper {
             }
             UpdateEvent::Dimls(heard) => self.dimls(batch, group, heard),
             UpdateEvent::Notice(seq, notice) => {
-                let is_routine = matches!(
-                    notice,
-                    Notice::Renamed { .. } | Notice::NameReverted { .. } | Notice::RolesChanged
-                );
+                let is_routine = matches!(notice, Notice::Renamed { .. } | Notice::RolesChanged);
                 let text = (!is_routine).then(|| EventKind::Notice { message: notice.to_string() });
                 typed(seq, &notice).into_iter().chain(text).for_each(|kind| batch.push(group, kind));
             }

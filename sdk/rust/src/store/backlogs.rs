@@ -25,12 +25,15 @@ pub(super) fn is_listed() -> String {
     )
 }
 
-/// Lists all `names`, and such messages that this device has, and that the log has not placed yet. The filter gets the sender, and whether
-/// the message is a deletion.
+/// An entry with its sender.
+type Listed = (Vec<u8>, EntryId);
+
+/// Lists all `names`, such messages that this device has and that the log has not placed yet, and the `unreadable` ones. The filter gets the
+/// sender, and whether the message is a deletion.
 pub(crate) fn undecided(
     db: &Connection,
     group: &GroupId,
-    names: impl Iterator<Item = (Vec<u8>, EntryId)>,
+    (names, unreadable): (Vec<Listed>, Vec<Listed>),
     is_meant: impl Fn(&[u8], bool) -> bool,
 ) -> Result<Backlogs, StoreError> {
     let mut query = db.prepare_cached(
@@ -41,7 +44,11 @@ pub(crate) fn undecided(
         let (sender, entry) = (row.get::<_, Vec<u8>>(0)?, EntryId(row.get(1)?));
         Ok(is_meant(&sender, row.get(2)?).then_some((sender, entry)))
     })?;
-    let meant = names.map(Ok).chain(rows.filter_map(Result::transpose));
+    let meant = names
+        .into_iter()
+        .map(Ok)
+        .chain(rows.filter_map(Result::transpose))
+        .chain(unreadable.into_iter().map(Ok));
     Ok(Backlogs::new(meant.take(MAX_BACKLOG_MESSAGES).collect::<Result<Vec<_>, _>>()?))
 }
 

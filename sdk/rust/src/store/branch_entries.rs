@@ -182,6 +182,15 @@ pub(crate) fn newest_undecided(
     select_undecided(db, group, 0, max, "ORDER BY arrival DESC")
 }
 
+/// The last `max` undecided messages in states that this client lacks, newest first.
+pub(crate) fn newest_unreadable(
+    db: &Connection,
+    group: &GroupId,
+    max: usize,
+) -> Result<Vec<Undecided>, StoreError> {
+    select_undecided(db, group, 0, max, "AND NOT processed AND NOT is_commit ORDER BY arrival DESC")
+}
+
 /// The first `max` undecided entries of this client, in order.
 pub(crate) fn own_undecided(
     db: &Connection,

@@ -39,6 +39,18 @@ pub(crate) fn is_own(db: &Connection, group: &GroupId, number: u64) -> Result<bo
     Ok(query.exists(params![group.as_bytes(), clamp(number)])?)
 }
 
+/// Whether the message with this number is a deletion of another person's message that this device has sent.
+pub(crate) fn needs_own_role(db: &Connection, group: &GroupId, number: u64) -> Result<bool, StoreError> {
+    if !is_own(db, group, number)? {
+        return Ok(false);
+    }
+    let group = group.into();
+    let Some(deletion) = rows::numbered(db, &group, clamp(number))? else { return Ok(false) };
+    let rows = Rows::of(db, &group)?;
+    let target = deletion.header.target_id().map(|id| rows.find(&id)).transpose()?.flatten();
+    Ok(target.is_some_and(|target| target.erased.is_none() && !deletion.may_delete(&target)))
+}
+
 /// The log has placed a deletion from another state in `epoch`. The epoch of a lost branch can be higher, and would keep
 /// [`repeat_for_copy`] from acting.
 pub(crate) fn place_late(

@@ -319,8 +319,8 @@ impl Ledger {
         self.among(self.unanswered).any(|(_, of)| of.author == device && of.change != Change::SignIn)
     }
 
-    /// Whether a device may know of a removal that it cannot repeat at a place that is cut off: the log has not decided it, or the gateway
-    /// would demand a permission.
+    /// Whether a device may know of a removal that it cannot repeat at a place that lacks its state: the log has not decided it, or the
+    /// gateway would demand a permission. A connected gateway lacks only a state with a device that its site has not reported.
     pub(super) fn may_be_unable_to_remove(&self, device: DeviceId, place: Place) -> bool {
         let (Knowledge { sure, maybe }, view) = (self.knowledge(place), self.at(place));
         let removed = |write: &(Register, Value)| match *write {
@@ -329,7 +329,7 @@ impl Ledger {
             _ => None,
         };
         let here = View { knows: Knowledge { sure, maybe: sure }, ..view };
-        self.is_cut_off(place)
+        (self.is_cut_off(place) || self.among(maybe & !sure).any(|(_, of)| of.change == Change::SignIn))
             && self.among(maybe & !sure).any(|(_, of)| {
                 let is_blocked =
                     |person| !of.is_final || here.permits(device, Change::Remove(person)) != Some(true);

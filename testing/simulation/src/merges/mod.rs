@@ -176,7 +176,7 @@ impl History<'_> {
 
     /// The logs only tell when to go on. No expectation is taken from them.
     async fn settle(&mut self, quiet: Duration) -> anyhow::Result<()> {
-        let (begun, mut last_news, mut ends) = (machine::now(), machine::now(), [None; 2]);
+        let (begun, mut last_news, mut ends) = (machine::now(), machine::now(), [Ok(0), Ok(0)]);
         while machine::now() - last_news < quiet {
             ensure!(
                 machine::now() - begun < SETTLED_WITHIN,
@@ -190,10 +190,10 @@ impl History<'_> {
                 let new: Vec<_> = self.connected.iter().filter(is_new).copied().collect();
                 crew.served.extend(new);
             }
-            let before = ends;
+            let before = ends.clone();
             ends = self.crews.each_ref().map(|crew| self.network.agreed_end(&crew.id, &self.connected));
             let has_events = self.crews.each_mut().map(Crew::observe).contains(&true);
-            if has_events || ends != before || ends.contains(&None) {
+            if has_events || ends != before || ends.iter().any(Result::is_err) {
                 last_news = machine::now();
             }
         }

@@ -112,14 +112,16 @@ impl Network {
         store.is_some_and(|store| self.fork_state(group).gateways.contains_key(&store.gateway_id()))
     }
 
-    /// The end of a group's log, once the gateways of these places have it and no reports are being collected.
-    pub(super) fn agreed_end(&self, group: &GroupId, places: &[Place]) -> Option<u64> {
-        let end = self.shard()?.head(group.as_bytes()).ok()??.seq;
-        let has_it = |place: &Place| {
+    /// The end of a group's log, once the gateways of these places have it and no reports are being collected. Otherwise what is awaited.
+    pub(super) fn agreed_end(&self, group: &GroupId, places: &[Place]) -> Result<u64, String> {
+        let end = self.shard().and_then(|shard| shard.head(group.as_bytes()).ok()?).ok_or("no log")?.seq;
+        for place in places {
             let store = self.world.store(place.gateway());
             let head = store.and_then(|store| GroupRows::new(store, group.clone()).head().ok()?);
-            head.is_none_or(|head| head.seq == end)
-        };
-        (places.iter().all(has_it) && self.fork_state(group).collecting.is_none()).then_some(end)
+            if let Some(head) = head.filter(|head| head.seq != end) {
+                return Err(format!("{place:?} has {} of {end} entries", head.seq));
+            }
+        }
+        self.fork_state(group).collecting.map_or(Ok(end), |_| Err("reports are being collected".into()))
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mls_client::{
     Notice, Rights, Role,
-    app::{Group, GroupStatus},
+    app::{ErrorReason, Group, GroupStatus},
 };
 use tokio::time::sleep;
 
@@ -72,6 +72,62 @@ fn a_deletion_does_not_count_behind_a_demotion_that_awaits_its_repair() {
         _ = groups[ANN].flush().await;
         heal(service, &story.id, &story.members).await;
         assert!(groups.iter().all(|group| shows(group, "spam")));
+    });
+}
+
+#[test]
+fn a_deletion_fails_if_its_author_was_demoted_on_the_other_side() {
+    simulate_with_a_site(async |service| {
+        let (story, groups, spam) = begin(service).await;
+        let own = say(&groups[DEE], "draft").await;
+        groups[DEE].delete_message(&own).await.unwrap();
+        groups[DEE].delete_message(&spam).await.unwrap();
+        groups[DEE].flush().await.unwrap();
+        groups[ANN].set_role("dee", Role::Member).await.unwrap();
+        story.reconnect().await;
+        heal(service, &story.id, &story.members).await;
+        assert!(groups.iter().all(|group| shows(group, "spam") && !shows(group, "draft")));
+        let failure = |id| groups[DEE].item(id).unwrap().unwrap().failure.map(|failure| failure.reason);
+        assert_eq!([&own, &spam].map(|id| failure(id)), [None, Some(ErrorReason::MessageRefused)]);
+    });
+}
+
+#[test]
+fn the_changes_of_an_heir_count_if_the_last_admin_has_signed_out_at_an_evicted_site() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = story_with(service, &["dee", "eve", "bob", "ann", "cid"], impatient()).await;
+        members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+        // The first two are ashore, and the last admin is aboard.
+        let [first, second, admin, heir, banned] = [0, 1, 2, 3, 4];
+        members[first].set_member_rights(&id, Rights::ADMINS_ONLY).await.unwrap();
+        members[first].set_role(&id, members[admin].id(), Role::Admin).await.unwrap();
+        members[first].leave(&id).await.unwrap();
+        exchange(&members, &id).await;
+        members[second].move_to(admin);
+        members[heir].move_to(first);
+        exchange(&members[1..], &id).await;
+        sleep(Duration::from_secs(10)).await;
+        let story = Story { service, members, id };
+        let (id, members, (heir, ashore)) = (&story.id, &story.members, (second, heir));
+        story.cut().await;
+        members[admin].transport.faults().has_accounts = true;
+        members[admin].sign_out().await.unwrap();
+        story.finish(&[heir]).await;
+        members[heir].set_role(id, members[banned].id(), Role::Banned).await.unwrap();
+        members[heir].rename(id, "aboard").await.unwrap();
+        members[ashore].update(id).await.unwrap();
+        service.evict(SITES - 1).await;
+        service.stable(id).await;
+        story.finish(&[ashore]).await;
+        story.reconnect().await;
+        story.run(heir).await;
+        story.finish(&[ashore]).await;
+        let roles = members[ashore].roles(id).unwrap().unwrap();
+        assert_eq!(
+            [heir, banned].map(|of| roles.role(members[of].id().as_bytes())),
+            [Role::Admin, Role::Banned]
+        );
+        assert_eq!(members[ashore].shared_name(id).unwrap().as_deref(), Some("aboard"));
     });
 }
 

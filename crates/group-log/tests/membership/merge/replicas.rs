@@ -280,15 +280,10 @@ fn a_lost_decision_of_a_revoked_device_counts_only_if_its_own_site_retired_it_af
         );
         log.holds(&removal)
     };
-    use AuthorDevice::{Retired, RetiredAfterwards, Unknown};
-    assert_eq!(
-        [Unknown, RetiredAfterwards, Retired].map(|state| counts("bob/1", state)),
-        [true, true, false]
-    );
-    assert_eq!(
-        [Unknown, RetiredAfterwards, Retired].map(|state| counts("bob/2", state)),
-        [false, true, false]
-    );
+    use AuthorDevice::{Current, Retired, RetiredAfterwards, Unknown};
+    let states = [Unknown, RetiredAfterwards, Retired, Current];
+    assert_eq!(states.map(|state| counts("bob/1", state)), [true, true, false, true]);
+    assert_eq!(states.map(|state| counts("bob/2", state)), [false, true, false, true]);
 }
 
 #[test]

@@ -53,7 +53,11 @@ impl GroupDriver<'_> {
                 branch_entries::own_undecided(store.db(), self.group, 1).map(|own| !own.is_empty())
             })
         };
-        if !self.follows() || !has_own()? {
+        if !self.follows() {
+            return Ok(());
+        }
+        self.hand_over_last_role().await?;
+        if !has_own()? {
             return Ok(());
         }
         self.refresh().await?;

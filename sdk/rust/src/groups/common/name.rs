@@ -36,6 +36,11 @@ impl SharedName {
     pub(crate) fn of(item: &OutboxItem) -> Option<Self> {
         item.is_name().then(|| SharedName::decode(&item.body))?
     }
+
+    /// The same text in a version that any valid name replaces.
+    pub(crate) fn unverified(self) -> Self {
+        SharedName { version: 0, ..self }
+    }
 }
 
 impl Base {
@@ -126,7 +131,7 @@ impl Base {
         if counts {
             self.record.awaits_name = false;
             let before = self.shown_name();
-            self.record.name = Some(SharedName { version: 0, ..name });
+            self.record.name = Some(name.unverified());
             self.notify_name(before, sender);
         }
     }

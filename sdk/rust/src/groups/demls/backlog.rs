@@ -19,8 +19,12 @@ use super::{process::Made, work::BranchWork};
 use crate::{
     error::Error,
     groups::common::{Plan, leaving_clients, roles, seats},
+    limits::MAX_BACKLOG_MESSAGES,
     model::{Intent, MemberId, Roster, backlog::Backlogs, timeline::direct},
-    store::{Removal, backlogs},
+    store::{
+        Addition, Removal, backlogs,
+        branch_entries::{self, Undecided},
+    },
 };
 
 pub(super) struct LostCommit {
@@ -82,7 +86,24 @@ impl BranchWork<'_> {
             let sender = if name.sender.0.is_empty() { me.as_bytes() } else { &name.sender.0 };
             (sender.to_vec(), EntryId(name.entry))
         });
-        Ok(backlogs::undecided(self.db, &self.group, names, is_meant)?)
+        // A new member cannot decrypt what was written before it joined. That has nevertheless come before its decision.
+        let (mut names, mut others) = (Vec::from_iter(names), Vec::new());
+        for Undecided { id, .. } in
+            branch_entries::newest_unreadable(self.db, &self.group, MAX_BACKLOG_MESSAGES)?
+        {
+            let body =
+                branch_entries::body(self.db, &self.group, &id)?.map(BranchEntry::try_from).transpose()?;
+            let Some(BranchEntry { author, content: Content::Application { message }, .. }) = body else {
+                continue;
+            };
+            let (flags, listed) = (Flags::of(&message), (author.as_bytes().to_vec(), id));
+            if flags.has(Flags::NAME) {
+                names.push(listed);
+            } else if is_meant(author.as_bytes(), flags.has(Flags::QUIET)) {
+                others.push(listed);
+            }
+        }
+        Ok(backlogs::undecided(self.db, &self.group, (names, others), is_meant)?)
     }
 
     /// In a direct conversation, the person who leaves also confirms what has arrived from the other one.
@@ -102,10 +123,15 @@ impl BranchWork<'_> {
         Ok(lost.is_some_and(|lost| self.descends(&made.parent, &lost)))
     }
 
-    /// Whether a lost branch has removed a device that the roster has nevertheless. Its gateway lets it write on a later branch.
-    pub(super) fn has_outlasted_lost_removal(&self, device: &ClientId) -> Result<bool, Error> {
-        Ok(self.decided_roster().is_some_and(|log| log.includes(device))
-            && backlogs::lost_commit(self.db, &self.group, device.as_bytes())?.is_some())
+    /// Whether the roster has a message's sender although the log has removed its leaf: for a lost branch, or before the message's own branch
+    /// has added it again.
+    pub(super) fn has_outlasted_removal(&self, author: &ClientId, made: &Made<'_>) -> Result<bool, Error> {
+        let is_added = |of: &Addition| {
+            of.invitee.member == author.as_bytes() && self.descends(&made.parent, &StateId(of.commit))
+        };
+        Ok(self.decided_roster().is_some_and(|log| log.includes(author))
+            && (self.fork.additions.iter().any(is_added)
+                || backlogs::lost_commit(self.db, &self.group, author.as_bytes())?.is_some()))
     }
 
     /// The log's entry `seq` has recorded a proposal.

@@ -10,7 +10,7 @@ use group_log::{
     ClientId,
     flags::Flags,
     merge::{Act, AuthorDevice, Device, Handshake, Person, Purpose, SignedStatement},
-    roles::{Role, Roles},
+    roles::Role,
 };
 
 use super::{history::Recorded, work::BranchWork};
@@ -21,13 +21,14 @@ use crate::{
 };
 
 impl BranchWork<'_> {
-    /// The log's commit `message` removes these devices, and begins `epoch` with these `roles`. The roster must not have folded it yet.
-    pub(super) fn note_departures(
+    /// The log's commit `message` removes these devices, and begins `epoch`. Returns those that go by a decision. The roster must not have
+    /// folded it yet.
+    pub(super) fn note_departures<'g>(
         &mut self,
-        gone: &[&[u8]],
+        gone: &[&'g [u8]],
         message: &[u8],
-        (epoch, roles): (u64, Option<&Roles>),
-    ) -> Result<(), Error> {
+        epoch: u64,
+    ) -> Result<Vec<&'g [u8]>, Error> {
         changes::note_departures(self.db, &self.group, gone, epoch)?;
         let (acts, log) =
             (SignedStatement::of(message).map(|signed| signed.statement.acts), self.decided_roster());
@@ -42,16 +43,20 @@ impl BranchWork<'_> {
             Flags::of(message).has(Flags::REPEATS_REMOVALS)
                 || devices.contains(member)
                 || self.fork.too_old_removals.iter().any(|id| id.0 == member)
-                || Person::named(member)
-                    .zip(acts.as_ref())
-                    .is_some_and(|(of, acts)| acts.contains(&Act::Remove(of)))
+                || Person::named(member).zip(acts.as_ref()).is_some_and(|(of, acts)| {
+                    acts.contains(&Act::Remove(of.clone())) || acts.contains(&Act::Ban(of))
+                })
         };
-        for member in gone.iter().filter(|member| is_decided(member) && !self.is_banned(member)) {
-            if roles.is_none_or(|roles| roles.role(member) != Role::Banned) {
-                changes::spare_posts(self.db, &self.group, member, true)?;
-            }
-        }
+        let decided = gone.iter().copied().filter(|member| is_decided(member)).collect();
         self.fork.too_old_removals.retain(|id| !gone.contains(&&id.0[..]));
+        Ok(decided)
+    }
+
+    /// The roster has folded the commit that removes these devices by a decision. It may have refused a ban that the MLS state has.
+    pub(super) fn spare_unless_banned(&self, removed: &[&[u8]]) -> Result<(), Error> {
+        for member in removed.iter().filter(|member| !self.is_banned(member)) {
+            changes::spare_posts(self.db, &self.group, member, true)?;
+        }
         Ok(())
     }
 
@@ -87,7 +92,7 @@ impl BranchWork<'_> {
         if device == AuthorDevice::Retired {
             backlogs::forget(self.db, &self.group, author.as_bytes())?;
         }
-        if device != AuthorDevice::Unknown {
+        if matches!(device, AuthorDevice::Retired | AuthorDevice::RetiredAfterwards) {
             changes::spare_posts(
                 self.db,
                 &self.group,

@@ -23,7 +23,7 @@ use crate::{
     demls::states::StateChange,
     error::Error,
     event::EventKind,
-    groups::common::{leaving_clients, roles, work::authenticator},
+    groups::common::{leaving_clients, work::authenticator},
     model::{LeftReason, Place, Roster, SharedName, predecessors, timeline::changes_of_people},
     store::{
         PendingKind, Position, Resolution, Status, Verdict, backlogs,
@@ -172,9 +172,7 @@ fn committed(
     let after = work.roster(Some(state).filter(|_| taken == Taken::Held))?;
     let gone = before.iter().zip(&after).flat_map(|((before, _), after)| &before.ids() - &after.ids());
     let gone = Vec::from_iter(gone);
-    if !gone.is_empty() {
-        work.note_departures(&gone, message, (at.epoch, work.look_at(&state, roles::of)?.as_ref()))?;
-    }
+    let removed = if gone.is_empty() { Vec::new() } else { work.note_departures(&gone, message, at.epoch)? };
     if let Some(author) = entry.author.as_ref().filter(|_| taken == Taken::Held) {
         work.keeping_listed(entry.seq, message, |work| {
             work.fold_won(entry.seq, state, (author, message), me)
@@ -182,6 +180,7 @@ fn committed(
     } else {
         work.take_handshake(&made.id);
     }
+    work.spare_unless_banned(&removed)?;
     work.intents.confirm_branch(state);
     work.fork.additions.retain(|addition| addition.commit != state.0);
     match taken {

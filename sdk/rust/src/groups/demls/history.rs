@@ -12,7 +12,7 @@ use crate::{
         timeline::{Kind, Unsent, direct},
     },
     store::{
-        NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage, backlogs,
+        NewMessage, OutboxItem, OutboxKind, Rank, StoredMessage,
         branch_entries::KnownEntry,
         changes, deletions, history,
         late::{self, LateMessage},
@@ -184,8 +184,8 @@ impl BranchWork<'_> {
                 self.note_failed(own, refusal);
             }
             let kind = messages::kind(self.db, &self.group, number)?;
-            if kind == Kind::Deletion && self.outlasts_role(made)? {
-                backlogs::note_admin(self.db, &self.group, number)?;
+            if kind == Kind::Deletion && refusal.is_none() {
+                self.judge_deletion(made, (rank, number))?;
             }
             let is_void = refusal.is_some()
                 || recorded.author_device == AuthorDevice::Retired
@@ -243,7 +243,7 @@ impl BranchWork<'_> {
         Ok(self.was_removed_since(author.as_bytes(), &made.parent)?
             && self.listed(made)?.is_none()
             && !self.follows_lost_removal(author, made)?
-            && !self.has_outlasted_lost_removal(author)?
+            && !self.has_outlasted_removal(author, made)?
             && !(self.are_posts_spared(author)? && kind.is_item()))
     }
 

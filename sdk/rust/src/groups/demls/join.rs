@@ -10,6 +10,7 @@ use rusqlite::Connection;
 
 use super::{
     follow::{NOWHERE, canonical_state},
+    roster::tree_of,
     work::{BranchWork, begin},
 };
 use crate::{
@@ -51,6 +52,7 @@ pub(crate) fn join_welcome<'a>(
     let (state, epoch, at) = (invitation.state, invitation.epoch, invitation.position());
     let (provisional, seen) = (invitation.seq == 0, invitation.entry.statement().seen.queued);
     let old = old.map(|old| old.leave_for(&invitation)).transpose()?;
+    let mut restarts_roster = false;
     let mut work = match old {
         // What it read on the branch that has lost stays readable until the log says `Stable`.
         Some(mut old) if old.record.status == Status::Waiting => {
@@ -58,12 +60,9 @@ pub(crate) fn join_welcome<'a>(
                 // The log has gone on past the state that is only held now: it is followed again from there.
                 old.record.advance(at);
             }
-            let keeps_roster = match provisional {
-                true => old.states.contains(&old.record.state_id()),
-                // It has yet to read the verdicts on its own changes.
-                false => old.record.seq < at.seq,
-            };
-            if !keeps_roster {
+            // One that is behind has yet to read the verdicts on its own changes.
+            restarts_roster = !provisional && old.record.seq >= at.seq;
+            if provisional && !old.states.contains(&old.record.state_id()) {
                 old.forget_roster();
             }
             old
@@ -109,6 +108,10 @@ pub(crate) fn join_welcome<'a>(
         }
     };
     work.put_node(node)?;
+    // This keeps the undecided handshakes. One of them may remove this client again.
+    if restarts_roster {
+        work.restart_roster(at.seq, tree_of(joined.mls()));
+    }
     if work.record.status != Status::Waiting || work.record.seq == invitation.seq || provisional {
         work.record.status = Status::Active;
         work.record.joined_epoch = epoch;

@@ -6,7 +6,11 @@
 use group_log::merge::{Act, Person};
 
 use super::{process::Made, work::BranchWork};
-use crate::{error::Error, model::Place, store::backlogs};
+use crate::{
+    error::Error,
+    model::{Place, timeline::Unsent},
+    store::{Rank, backlogs, deletions, messages},
+};
 
 impl BranchWork<'_> {
     /// `None` if this client has no roster that follows the log.
@@ -20,8 +24,28 @@ impl BranchWork<'_> {
         Person::named(sender).zip(self.decided_roster()).is_some_and(|(of, log)| log.holds(&Act::Promote(of)))
     }
 
+    /// The log has placed the deletion with this rank and number. An own one that has needed the role and lacks it fails.
+    pub(super) fn judge_deletion(
+        &mut self,
+        made: &Made<'_>,
+        (rank, number): (Rank, u64),
+    ) -> Result<(), Error> {
+        if self.outlasts_role(made)? {
+            return Ok(backlogs::note_admin(self.db, &self.group, number)?);
+        }
+        if let Some(author) = made.author
+            && deletions::needs_own_role(self.db, &self.group, number)?
+            && self.admins_of_roster().is_some_and(|admins| admins.iter().all(|id| id != author.as_bytes()))
+        {
+            let why = "the deletion does not count, because its author was no admin when the log recorded it: ask an admin to delete the message";
+            let own = messages::own_at(self.db, &self.group, (rank, number))?;
+            self.note_failed(own, &Unsent::Refused(why.into()));
+        }
+        Ok(())
+    }
+
     /// Whether a deletion is an admin's although the admins after its entry may lack its sender.
-    pub(super) fn outlasts_role(&self, made: &Made<'_>) -> Result<bool, Error> {
+    fn outlasts_role(&self, made: &Made<'_>) -> Result<bool, Error> {
         let Some(sender) = made.author.filter(|of| !self.is_banned(of.as_bytes())) else { return Ok(false) };
         // A later handshake in the same mark may take the role away.
         let is_in_roster = matches!(made.place, Place::Side { .. })

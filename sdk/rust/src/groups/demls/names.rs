@@ -146,7 +146,14 @@ impl BranchWork<'_> {
                     may_retell,
                 }
             }
-            // This client is a member only on a branch.
+            // This client is a member only on a branch. It cannot judge the name, so it must not make it valid by telling it again.
+            None if sender != me.as_bytes() => {
+                if Some(&name) >= self.record.name.as_ref() {
+                    self.record.name = Some(name.unverified());
+                }
+                self.notify_name(before, sender);
+                return Ok(());
+            }
             None => Judgement { holds: true, is_missed: false, may_retell: false },
         };
         // A member that has joined since lacks the lists, so its rejection must not displace the name for the others.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use group_log::person::person_of;
-use group_log::{ClientId, Content, EntryId, StateId, flags::Flags};
+use group_log::{ClientId, Content, EntryId, StateId, flags::Flags, roles::Role};
 use openmls::prelude::{LeafNodeIndex, MlsGroup, Sender};
 
 use super::{roster::tree_of, send, work::BranchWork};
@@ -123,7 +123,11 @@ impl BranchWork<'_> {
             if made.is_final() {
                 let gone = Vec::from_iter(before.ids().difference(&after.ids()).copied());
                 let next = merged.next.mls();
-                self.note_departures(&gone, message, (next.epoch().as_u64(), roles::of(next).as_ref()))?;
+                let (mut removed, roles) =
+                    (self.note_departures(&gone, message, next.epoch().as_u64())?, roles::of(next));
+                // This client's roster ends before the commit.
+                removed.retain(|id| roles.as_ref().is_none_or(|roles| roles.role(id) != Role::Banned));
+                self.spare_unless_banned(&removed)?;
             }
             self.record.has_new_leaf = own.is_some_and(|own| after.ids().contains(&own[..]));
         }

@@ -108,7 +108,7 @@ impl BranchWork<'_> {
         Ok(())
     }
 
-    fn restart_roster(&mut self, seq: u64, tree: Tree) {
+    pub(super) fn restart_roster(&mut self, seq: u64, tree: Tree) {
         let removals = std::mem::take(&mut self.fork.inherited_removals);
         let removed: BTreeSet<_> = removals.iter().map(|removal| &removal.member.0[..]).collect();
         let (gone, kept): (Vec<_>, Vec<_>) =
@@ -181,14 +181,19 @@ impl BranchWork<'_> {
         let anchor = self.anchor(&handshake.parent);
         let is_decided =
             self.nodes.get(&handshake.entry.as_state()).is_some_and(|node| node.verdict.is_some());
+        // A Welcome brings its commit ahead of those that were made while this client was out.
+        let (state, mut later) = (handshake.entry.as_state(), BTreeSet::new());
+        if self.undecided_handshakes().any(|of| of.parent == state) {
+            let descendants = self.undecided_handshakes().filter(|of| self.descends(&of.parent, &state));
+            later.extend(descendants.map(|of| of.entry));
+        }
         let Some(Merged { undecided, .. }) = self.edit_roster().filter(|_| !is_decided) else { return };
         let has_room = undecided.len() < MAX_UNDECIDED_HANDSHAKES;
         match undecided.iter_mut().find(|(known, _)| known.entry == handshake.entry) {
             Some(known) => *known = (handshake, anchor),
             None if has_room => {
-                // A Welcome brings its commit ahead of those that were made while this client was out.
-                let child = undecided.iter().position(|(of, _)| of.parent == handshake.entry.as_state());
-                undecided.insert(child.unwrap_or(undecided.len()), (handshake, anchor));
+                undecided.push((handshake, anchor));
+                undecided.sort_by_key(|(of, _)| later.contains(&of.entry));
             }
             None => {}
         }

@@ -63,7 +63,8 @@ impl BranchWork<'_> {
         let is_too_old =
             notices.iter().any(|of| matches!(of, merge::Notice::Refused { reason: Refusal::TooOld, .. }));
         // With a new leaf, a client keeps only the ids of its earlier commits.
-        let is_unread = handshake.purpose == Purpose::Repair { position: 0 }
+        let is_unread = notices.is_empty()
+            && handshake.purpose == Purpose::Repair { position: 0 }
             && self.nodes.get(&state).is_some_and(|node| node.is_own);
         let is_too_old = is_too_old || is_unread;
         if is_too_old || (notices.is_empty() && !self.follows_roster()) {
