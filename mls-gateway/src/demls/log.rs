@@ -43,6 +43,7 @@ pub(super) struct Sink {
     news: Notify,
 }
 
+#[derive(Default)]
 struct Inner {
     queue: VecDeque<pb::Entry>,
     bytes: usize,
@@ -62,13 +63,9 @@ impl Sink {
     pub(super) fn new(group: &Group) -> Result<Arc<Self>, StoreError> {
         let head = group.rows.head()?;
         let inner = Inner {
-            queue: VecDeque::new(),
-            bytes: 0,
             seq: head.map_or(0, |head| head.seq),
             chain: head.map(|head| head.chain.to_bytes()).unwrap_or_default(),
-            end: None,
-            failed: None,
-            is_pruned: false,
+            ..Inner::default()
         };
         Ok(Arc::new(Self { group: group.id.clone(), inner: Mutex::new(inner), news: Notify::new() }))
     }
@@ -81,11 +78,20 @@ impl Sink {
         entries
     }
 
-    /// What is queued does not follow, or another was faster: go on after this entry.
-    fn restart(&self, seq: u64, chain: Bytes) {
+    /// Another gateway has supplied the log up to this entry. What a node has delivered beyond it stays, because no node sends it again.
+    fn pass(&self, seq: u64, chain: Bytes) {
         let mut inner = self.inner.lock();
-        inner.queue.clear();
-        (inner.bytes, inner.seq, inner.chain) = (0, seq, chain);
+        if inner.seq < seq {
+            inner.restart(seq, chain);
+        }
+    }
+}
+
+impl Inner {
+    /// Drops what is queued, and goes on after this entry.
+    fn restart(&mut self, seq: u64, chain: Bytes) {
+        self.queue.clear();
+        (self.bytes, self.seq, self.chain) = (0, seq, chain);
     }
 }
 
@@ -274,12 +280,12 @@ async fn through_another(group: &Arc<Group>, sink: &Sink, paths: &Paths) {
     let Ok(page) = paths.relay.fetch_log(group.shard, &group.id, after).await else { return };
     let more = page.more;
     let Ok(entries) = with_bodies(page) else { return };
-    if !entries.is_empty() {
+    if let Some(StoredEntry { entry: last, .. }) = entries.last() {
         if let Err(error) = group.append(&entries).await {
             tracing::warn!(%error, "cannot store log entries received from another gateway");
             return;
         }
-        begin_again(group, sink);
+        sink.pass(last.seq, last.chain_hash.clone());
     }
     if !more {
         group.set_live().await;
@@ -290,7 +296,7 @@ fn begin_again(group: &Group, sink: &Sink) {
     if let Ok(head) = group.rows.head() {
         let seq = head.map_or(0, |head| head.seq);
         let chain = head.map(|head| head.chain.to_bytes()).unwrap_or_default();
-        sink.restart(seq, chain);
+        sink.inner.lock().restart(seq, chain);
     }
 }
 
@@ -368,4 +374,24 @@ async fn with_named(
         stored.push(StoredEntry { entry, bodies });
     }
     Ok(stored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_from_a_node_is_kept_if_another_gateway_supplies_only_earlier_ones() {
+        let sink =
+            Sink { group: GroupId::new("group").unwrap(), inner: Mutex::default(), news: Notify::new() };
+        let deliver = |seqs: std::ops::RangeInclusive<u64>| {
+            sink.entries(seqs.map(|seq| pb::Entry { seq, ..Default::default() }).collect()).unwrap()
+        };
+        assert!(deliver(1..=3));
+        sink.pass(2, Bytes::new());
+        assert_eq!(sink.take().last().map(|entry| entry.seq), Some(3));
+        sink.pass(5, Bytes::new());
+        assert!(deliver(4..=6));
+        assert_eq!(Vec::from_iter(sink.take().iter().map(|entry| entry.seq)), [6]);
+    }
 }

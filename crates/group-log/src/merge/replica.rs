@@ -240,6 +240,12 @@ impl Replica {
         value.writes.iter().rev().filter(|_| value.allows).find_map(|write| self.author_of(&write.entry?))
     }
 
+    /// Returns the decisions that make the person an admin.
+    pub fn promotions_of(&self, person: &Person) -> Vec<EntryId> {
+        let value = self.roster().value(&Register::Admin(person.clone()));
+        value.writes.iter().filter(|_| value.allows).filter_map(|write| write.entry).collect()
+    }
+
     /// Returns whether the person is out by their own decision, and by nobody else's.
     pub fn has_left(&self, person: &Person) -> bool {
         let value = self.roster().value(&Register::Member(person.clone()));
@@ -391,12 +397,16 @@ impl Replica {
         let has_old_leaf = self.awaited.contains(device)
             && self.tree.devices.contains(device)
             && self.has_returned_on_branch(device.person());
-        // A proposal names the commit that has added its author, which may be the repair of an earlier invitation.
-        let before_welcome = self.known.iter().rev().skip_while(|known| !seen.queued.contains(&known.entry));
+        // A proposal names the commit that has added its author, which may be the repair of an earlier invitation. A repeated one also
+        // names the earlier proposals.
+        let is_named =
+            |known: &Known, is_commit| known.is_commit == is_commit && seen.queued.contains(&known.entry);
+        let before_welcome = self.known.iter().rev().skip_while(|known| !is_named(known, true));
         let before_welcome = BTreeSet::from_iter(before_welcome.map(|known| known.entry));
         let is_seen =
             |write: &Write| write.is_in(seen) || write.entry.is_some_and(|of| before_welcome.contains(&of));
-        let is_later = |write: &Write| has_old_leaf || write.entry.is_none_or(is_canonical);
+        let is_repeated = self.known.iter().any(|known| is_named(known, false));
+        let is_later = |write: &Write| is_repeated || has_old_leaf || write.entry.is_none_or(is_canonical);
         // While an invitation that it has seen still holds, the membership is the same.
         value.allows && value.writes.iter().any(is_later) && !value.writes.iter().any(is_seen)
     }

@@ -136,11 +136,7 @@ impl Crew<'_> {
             if is_in && !has_leaf {
                 faults.push(format!("tree: {name} runs and belongs to a member, and has no leaf"));
             }
-            if self
-                .group(device)
-                .and_then(|of| of.state().ok())
-                .is_some_and(|of| of.status == GroupStatus::Joining)
-            {
+            if self.shows(device, GroupStatus::Joining) {
                 faults.push(format!("status: {name} is still joining"));
             }
             if self.shows_member(device) != has_leaf {
@@ -179,6 +175,7 @@ impl Crew<'_> {
             // An absent device may have no leaf yet, or read an earlier removal without the invitation that has followed it.
             let may_lack_keys = post.absent.contains(&reader)
                 && (self.ledger.was_invited_without(reader)
+                    || post.awaited.contains(&reader)
                     || number < self.devices[reader.0].out_after_posts);
             if must_arrive && has_stayed(reader) && lacks_it && !may_lack_keys {
                 faults.push(format!("delivery: {name} does not show {text} of {author}"));

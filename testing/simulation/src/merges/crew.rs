@@ -10,7 +10,7 @@ use group_log::{
 };
 use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Security, Store,
-    app::{App, Error, EventKind, Events, Group, GroupKind, GroupStatus, NewGroup, Settings},
+    app::{App, Error, ErrorReason, EventKind, Events, Group, GroupKind, GroupStatus, NewGroup, Settings},
     dimls::remote::Remote,
 };
 use testbed::wait::until;
@@ -66,6 +66,8 @@ pub(super) struct Post {
     pub(super) is_accepted: bool,
     /// The devices that were closed, out of reach, or yet to join by themselves.
     pub(super) absent: Vec<DeviceId>,
+    /// The devices whose invitation a site had yet to report, and that the author did not list. A post does not wait for an addition.
+    pub(super) awaited: Vec<DeviceId>,
     /// Its gateway was evicted before it had reported the post, so only its author can deliver it.
     pub(super) is_late: bool,
     is_reported: bool,
@@ -146,10 +148,12 @@ impl<'h> Crew<'h> {
         self.devices[device.0].process.as_ref().map(|(app, _)| app.handle((&self.id).into()))
     }
 
+    pub(super) fn shows(&self, device: DeviceId, status: GroupStatus) -> bool {
+        self.group(device).and_then(|group| group.state().ok()).is_some_and(|state| state.status == status)
+    }
+
     pub(super) fn shows_member(&self, device: DeviceId) -> bool {
-        self.group(device)
-            .and_then(|group| group.state().ok())
-            .is_some_and(|state| state.status == GroupStatus::Member)
+        self.shows(device, GroupStatus::Member)
     }
 
     /// Opens a device's state. Its app does not run yet.
@@ -301,6 +305,8 @@ impl<'h> Crew<'h> {
         let is_in = self.ledger.at(place).is(Register::Presence(self.cast.owner(author)), Value::In);
         // A post keeps its place behind its author's invitations and removals.
         let may_wait = self.ledger.has_unanswered(author)
+            // A device that has asked to leave learns of a new invitation only by its Welcome.
+            || matches!(&answer, Some(Err(error)) if error.reason == ErrorReason::Leaving)
             || (self.devices[author.0].has_moved
                 && (self.ledger.may_be_unable_to_remove(author, place)
                     || self.ledger.may_be_unknown_at(author, place)))
@@ -320,7 +326,22 @@ impl<'h> Crew<'h> {
                 || (self.ledger.was_invited_without(*device) && !self.shows_member(*device))
         };
         let absent = self.cast.devices().filter(is_absent).collect();
-        self.posts.push(Post { text, author, place, knew, is_accepted, absent, is_late: false, is_reported });
+        let listed = group.state().map(|state| state.members).unwrap_or_default();
+        let is_awaited = |device: &DeviceId| {
+            self.ledger.may_be_unknown_at(*device, Place::Shore) && !listed.contains(&self.client_id(*device))
+        };
+        let awaited = self.cast.devices().filter(is_awaited).collect();
+        self.posts.push(Post {
+            text,
+            author,
+            place,
+            knew,
+            is_accepted,
+            absent,
+            awaited,
+            is_late: false,
+            is_reported,
+        });
     }
 
     pub(super) async fn rotate(&self) -> anyhow::Result<()> {

@@ -14,7 +14,7 @@ use crate::{
     backlogs::{add_thin_line, heal_until_reported, send_ballast},
     branches::story::{heal, story_with},
     reinvitations::{ANN, BOB, CID, DEE, EVE, NAMES, Story, shows},
-    support::{SITES, Service, impatient, simulate_with_a_site},
+    support::{SITES, Service, impatient, simulate, simulate_with_a_site},
     timeline_rules::say,
     timelines::{exchange, handles},
 };
@@ -209,4 +209,38 @@ fn an_heir_at_an_evicted_site_tells_everybody_its_name_for_the_group() {
         story.finish(&[ANN]).await;
         assert_eq!(members[ANN].shared_name(id).unwrap().as_deref(), Some("aboard"));
     });
+}
+
+#[test]
+fn the_name_of_a_temporary_admin_holds_for_everybody() {
+    for leaves in [false, true] {
+        simulate(async |service| {
+            let (members, id) = story_with(service, &NAMES, impatient()).await;
+            members[ANN].set_member_rights(&id, Rights::ADMINS_ONLY).await.unwrap();
+            members[ANN].set_role(&id, members[DEE].id(), Role::Admin).await.unwrap();
+            exchange(&members, &id).await;
+            let story = Story { service, members, id };
+            let (id, members) = (&story.id, &story.members);
+            story.cut().await;
+            members[DEE].set_role(id, members[EVE].id(), Role::Admin).await.unwrap();
+            story.finish(&[EVE]).await;
+            members[EVE].rename(id, "aboard").await.unwrap();
+            story.finish(&[DEE]).await;
+            match leaves {
+                true => members[EVE].leave(id).await.unwrap(),
+                false => members[DEE].set_role(id, members[EVE].id(), Role::Member).await.unwrap(),
+            }
+            story.finish(&[DEE, BOB]).await;
+            members[ANN].update(id).await.unwrap();
+            story.reconnect().await;
+            story.finish(&[DEE, BOB, ANN, CID]).await;
+            for reader in [ANN, CID, DEE, BOB] {
+                assert_eq!(
+                    members[reader].shared_name(id).unwrap().as_deref(),
+                    Some("aboard"),
+                    "{reader}, {leaves}"
+                );
+            }
+        });
+    }
 }

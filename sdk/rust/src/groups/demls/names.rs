@@ -1,4 +1,6 @@
-//! The shared name in a group with branches: provisional when it is read, and judged by the head when the log records it.
+//! The shared name in a group with branches: provisional when it is read, and judged when the log records it.
+//!
+//! Invariant: the verdict depends only on the log up to the name. Members have read different undecided changes, and would disagree.
 
 use group_log::{
     ClientId,
@@ -63,9 +65,9 @@ impl BranchWork<'_> {
         ids.contains(client) && may_name(roles, client) && self.decided_roster().is_none_or(is_in_roster)
     }
 
-    /// Whether the roster lets a client name the group, although the head may not be repaired yet.
-    fn awaits_right_to_name(&self, sender: &[u8]) -> Result<bool, Error> {
-        Ok(self.outlook()?.is_some_and(|outlook| permits_name(&outlook, sender)))
+    /// Whether this client may name the group once all that it has read is repaired.
+    fn awaits_right_to_name(&self, me: &ClientId) -> Result<bool, Error> {
+        Ok(self.outlook()?.is_some_and(|outlook| permits_name(&outlook, me.as_bytes())))
     }
 
     /// Folds the handshake `message` at entry `seq`. If that takes the permission to rename from a device, the names that it
@@ -115,7 +117,7 @@ impl BranchWork<'_> {
     ) -> Result<(), Error> {
         let Some((sender, name)) = self.take_provisional_name(&made.id) else {
             // It may have told the name to a new member, and its author may be unable to send it again.
-            self.owes_name |= recorded.is_late && self.awaits_right_to_name(me.as_bytes())?;
+            self.owes_name |= recorded.is_late && self.awaits_right_to_name(me)?;
             return Ok(());
         };
         let sender = if sender.0.is_empty() { me.as_bytes() } else { &sender.0 };
@@ -131,13 +133,13 @@ impl BranchWork<'_> {
                 let is_permitted = self.may_name_at_head(sender, &members, roles.as_ref());
                 // The only members who can read a late name may be those whose role awaits its repair.
                 let may_retell = self.may_name_at_head(me.as_bytes(), &members, roles.as_ref())
-                    || (recorded.is_late && self.awaits_right_to_name(me.as_bytes())?);
+                    || (recorded.is_late && self.awaits_right_to_name(me)?);
                 // Not all members can read a late name, so it counts only through somebody who may resend it.
                 let reaches_all = may_retell || !recorded.is_late;
                 Judgement {
                     holds: recorded.author_device != AuthorDevice::Retired
                         && (is_permitted
-                            || self.awaits_right_to_name(sender)?
+                            || self.decided_roster().is_some_and(|log| permits_name(log, sender))
                             || (reaches_all && self.outlasts_permission(made, sender)?)),
                     // A member who has joined since the name's branch began can go only by the head.
                     is_missed: recorded.is_late

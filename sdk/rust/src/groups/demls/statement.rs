@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use group_log::{
-    ClientId, EntryId, StateId,
+    ClientId, Content, EntryId, StateId,
     flags::Flags,
+    fork::BranchEntry,
     merge::{Act, Author, Device, Person, Purpose, Replica, Seen, SignedStatement, Statement, Tree},
     roles::{Right, Rights, Role},
 };
@@ -16,7 +17,9 @@ use super::{roster::tree_of, work::BranchWork};
 use crate::{
     error::Error,
     groups::common::{Draft, Plan, devices, identity::Identity, roles},
+    limits::MAX_SEEN_DECISIONS,
     model::{MemberId, RoleChange, backlog::Backlogs},
+    store::branch_entries,
 };
 
 /// The acts of a removal, among the `known` devices. A person goes with their last device.
@@ -165,7 +168,27 @@ impl BranchWork<'_> {
     ) -> Result<Vec<u8>, Error> {
         let acts = [Act::Remove(Person::of(me.client_id()))].into();
         // A Welcome ends an earlier request to leave, so even a repeated proposal knows of the last one.
-        let queued = self.fork.welcome.iter().map(|welcome| EntryId(welcome.state)).collect();
+        let welcome = self.fork.welcome.map(|welcome| StateId(welcome.state));
+        let mut queued = BTreeSet::from_iter(welcome.map(EntryId::from));
+        // A promotion that it has read is replaced, and not overridden. One that follows a new invitation is not meant.
+        if let Some(outlook) =
+            self.outlook()?.filter(|outlook| !outlook.awaits(me.client_id()) || welcome.is_some())
+        {
+            queued.extend(outlook.promotions_of(&Person::of(me.client_id())));
+        }
+        // It names the earlier proposals of the same request, so that it overrides no invitation which has replaced those.
+        for id in branch_entries::newest_own_messages(self.db, &self.group, MAX_SEEN_DECISIONS)? {
+            let body =
+                branch_entries::body(self.db, &self.group, &id)?.map(BranchEntry::try_from).transpose()?;
+            match body {
+                Some(BranchEntry { parent, content: Content::Proposal { .. }, .. })
+                    if welcome.is_none_or(|of| of == parent || !self.descends(&of, &parent)) =>
+                {
+                    queued.insert(id)
+                }
+                _ => break,
+            };
+        }
         let seen = Seen { position: self.anchor(&parent), queued };
         self.sign(Statement { acts, seen }, &self.backlog_to_leave(me.client_id())?, parent, me)
     }
