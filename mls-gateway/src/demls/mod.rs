@@ -4,6 +4,7 @@
 //! membership (`states`), and when it may decide what (`mode`, `decisions`). It tells the cluster of everything that the log lacks (`drain`, `reporting`), and
 //! exchanges branches with other gateways (`peers`). The rules are `group_log::fork`. The other modules of the gateway use what is named here.
 
+mod authors;
 mod backlog;
 mod branch;
 mod budget;

@@ -10,20 +10,17 @@ use group_log::{
     ClientId, Content, EntryKind, StateId, View,
     fork::{BranchEntry, ForkView, LeafId, Recorded},
     membership::{
-        Accounts, Change, Denial, Doors, Due, Effect, Event, Evidence, Handshake, Leaf, Life, LostRemovals,
-        Mark, NoAccounts, Origin, Recipient, Route, Stamp, State, Stay, Tree, due_leaves,
+        Accounts, Change, Denial, Doors, Effect, Event, Evidence, Handshake, Leaf, LostRemovals, Mark,
+        NoAccounts, Origin, Recipient, Route, Stamp, State, Stay, Tree,
     },
-    merge::{AuthorDevice, Device, Register, Replica, SignedStatement},
+    merge::{Device, Register, Replica},
 };
 
-use super::{
-    GroupError, Looked, fitting::without_stamped_leaves, group::Group, roster::only_rotates_keys,
-    states::LookError,
-};
+use super::{GroupError, Looked, fitting::without_stamped_leaves, group::Group, states::LookError};
 use crate::{
     directory::{Directory, Reach},
     error::GatewayError,
-    mls::{MessageKind, Outline, TreeView, only_concerns},
+    mls::{MessageKind, TreeView, only_concerns},
     store::{StoreError, stamp_of},
 };
 
@@ -34,7 +31,7 @@ impl Group {
     }
 
     /// With `only`, the state has no other leaf than that one.
-    async fn membership_for(
+    pub(super) async fn membership_for(
         self: &Arc<Self>,
         route: Route,
         at: &StateId,
@@ -174,76 +171,6 @@ impl Group {
             }
         }
         Ok(facts)
-    }
-
-    /// What the directory says about the device that has made an entry. That decides whether a commit's decisions count if it loses, and
-    /// whether a post counts behind its author's removal.
-    pub(super) async fn author_device(
-        self: &Arc<Self>,
-        directory: Option<&Directory>,
-        entry: &BranchEntry,
-    ) -> Result<AuthorDevice, GatewayError> {
-        let is_in_doubt = |directory: &&Directory| {
-            directory.locally(|accounts| accounts.life(&entry.author, 0) != Life::Current)
-        };
-        let Some(directory) = directory.filter(is_in_doubt) else { return Ok(AuthorDevice::Unknown) };
-        let (signer, reach) = match &entry.content {
-            Content::Commit(commit)
-                if entry.facts.author.is_some() && !only_rotates_keys(&commit.message) =>
-            {
-                (Outline::of(&commit.message).and_then(|outline| outline.sender), Reach::Ask)
-            }
-            Content::Application { .. } => (None, Reach::Offline),
-            _ => return Ok(AuthorDevice::Unknown),
-        };
-        let mut state = self.membership_for(Route::Recorded, &entry.parent, signer).await?;
-        let Tree::Known(leaves) = &mut state.tree else { return Ok(AuthorDevice::Unknown) };
-        leaves.retain(|_, leaf| leaf.client.as_ref() == Some(&entry.author));
-        for leaf in leaves.values_mut() {
-            leaf.is_owed = false;
-            leaf.stamp.iter_mut().for_each(|stamp| stamp.mark = None);
-        }
-        let due = directory.run(reach, |accounts| due_leaves(&state, accounts)).await?;
-        let Tree::Known(leaves) = &state.tree else { return Ok(AuthorDevice::Unknown) };
-        let mut device = AuthorDevice::Unknown;
-        for (index, _) in due.iter().filter(|(_, due)| matches!(due, Due::Retired | Due::Erased)) {
-            let generation = leaves.get(index).and_then(|leaf| leaf.stamp?.generation);
-            let Some(site) = directory.copy() else { return Ok(AuthorDevice::Retired) };
-            match site.retirement(&entry.author, generation).await {
-                Some(is_voluntary) if is_voluntary || entry.is_commit() => {
-                    device = AuthorDevice::RetiredAfterwards
-                }
-                _ => return Ok(AuthorDevice::Retired),
-            }
-        }
-        Ok(device)
-    }
-
-    /// Whether a decision is by a device that a branch has added, and that the directory confirms. If a member has carried that branch
-    /// elsewhere before this site has reported the device, the log has removed its leaf as unproven.
-    pub(super) async fn confirms_author(
-        self: &Arc<Self>,
-        directory: &Directory,
-        entry: &BranchEntry,
-    ) -> Result<bool, GatewayError> {
-        let message = match &entry.content {
-            Content::Commit(commit) if entry.facts.author.is_some() => &commit.message,
-            Content::Proposal { message } => message,
-            _ => return Ok(false),
-        };
-        let decides = SignedStatement::of(message).is_some_and(|signed| !signed.statement.acts.is_empty());
-        let signer = Outline::of(message).and_then(|outline| outline.sender);
-        let Some(index) = signer.filter(|_| decides && self.is_site()) else { return Ok(false) };
-        let state = self.membership_for(Route::Recorded, &entry.parent, Some(index)).await?;
-        let Tree::Known(leaves) = &state.tree else { return Ok(false) };
-        let is_unconfirmed = |leaf: &&Leaf| {
-            leaf.client.as_ref() == Some(&entry.author)
-                && leaf.stamp.is_some_and(|of| of.generation.is_none())
-        };
-        match leaves.get(&index).filter(is_unconfirmed) {
-            Some(leaf) => directory.is_current_key(&entry.author, &leaf.key).await,
-            None => Ok(false),
-        }
     }
 
     /// Whether the log has removed the leaf that signed a proposal in one of the log's states. Any member can upload a copy of such a

@@ -14,7 +14,7 @@ use crate::{
     backlogs::{add_thin_line, heal_until_reported, send_ballast},
     branches::story::{heal, story_with},
     reinvitations::{ANN, BOB, CID, DEE, EVE, NAMES, Story, shows},
-    support::{SITES, Service, impatient, simulate, simulate_with_a_site},
+    support::{SITES, Service, impatient, simulate_seeds, simulate_with_a_site},
     timeline_rules::say,
     timelines::{exchange, handles},
 };
@@ -95,20 +95,18 @@ fn a_deletion_fails_if_its_author_was_demoted_on_the_other_side() {
 #[test]
 fn the_changes_of_an_heir_count_if_the_last_admin_has_signed_out_at_an_evicted_site() {
     simulate_with_a_site(async |service| {
-        let (members, id) = story_with(service, &["dee", "eve", "bob", "ann", "cid"], impatient()).await;
+        let (members, id) = story_with(service, &NAMES, impatient()).await;
         members.iter().for_each(|member| member.transport.faults().knows_devices = true);
-        // The first two are ashore, and the last admin is aboard.
-        let [first, second, admin, heir, banned] = [0, 1, 2, 3, 4];
-        members[first].set_member_rights(&id, Rights::ADMINS_ONLY).await.unwrap();
-        members[first].set_role(&id, members[admin].id(), Role::Admin).await.unwrap();
-        members[first].leave(&id).await.unwrap();
+        let [admin, heir, ashore, banned] = [ANN, CID, DEE, EVE];
+        members[admin].set_member_rights(&id, Rights::ADMINS_ONLY).await.unwrap();
+        [(admin, SITES - 1), (heir, SITES - 1), (ashore, 0)]
+            .into_iter()
+            .for_each(|(of, to)| members[of].move_to(to));
         exchange(&members, &id).await;
-        members[second].move_to(admin);
-        members[heir].move_to(first);
-        exchange(&members[1..], &id).await;
+        // The site copies the accounts of its residents.
         sleep(Duration::from_secs(10)).await;
         let story = Story { service, members, id };
-        let (id, members, (heir, ashore)) = (&story.id, &story.members, (second, heir));
+        let (id, members) = (&story.id, &story.members);
         story.cut().await;
         members[admin].transport.faults().has_accounts = true;
         members[admin].sign_out().await.unwrap();
@@ -214,7 +212,7 @@ fn an_heir_at_an_evicted_site_tells_everybody_its_name_for_the_group() {
 #[test]
 fn the_name_of_a_temporary_admin_holds_for_everybody() {
     for leaves in [false, true] {
-        simulate(async |service| {
+        simulate_seeds(SITES as u64, 1, 1, async |service| {
             let (members, id) = story_with(service, &NAMES, impatient()).await;
             members[ANN].set_member_rights(&id, Rights::ADMINS_ONLY).await.unwrap();
             members[ANN].set_role(&id, members[DEE].id(), Role::Admin).await.unwrap();

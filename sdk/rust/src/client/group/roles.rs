@@ -1,6 +1,5 @@
 //! A group's roles and name.
 
-use concordat_proto::gateway::v1::Mode;
 use futures::future::BoxFuture;
 use group_log::{
     ClientId, GroupId,
@@ -62,30 +61,29 @@ impl GroupDriver<'_> {
         self.change_roles(RoleChange::Assign((&person.person()).into(), role as u8)).await
     }
 
-    /// Before the last admin's device signs out at a disconnected gateway, it promotes the member who would inherit the role. Otherwise only
-    /// the commit that removes its leaf says who that is, and nobody can verify that commit if the gateway is evicted.
-    pub(super) async fn hand_over_last_role(&self) -> Result<(), Error> {
+    /// Before the last admin's device signs out of a DeMLS group, it promotes the member who would inherit the role. Otherwise only the commit
+    /// that removes its leaf says who that is, and nobody can verify that commit if its gateway is evicted.
+    ///
+    /// The future has a named type, because a call to a group can drive the account's queue, which calls this.
+    pub(super) fn hand_over_last_role(&self) -> BoxFuture<'_, Result<(), Error>> {
         let me = self.client_id().as_bytes();
-        let find_heir = |mls: &MlsGroup| {
+        let find_heir = move |mls: &MlsGroup| {
             let held = roles::of(mls).filter(|held| held.role(me) == Role::Admin)?;
             let others = devices(mls).map(|(_, device)| device.client().to_bytes()).filter(|id| id != me);
             let after = held.among(&Vec::from_iter(others));
             let heir = after.holders(Role::Admin).find(|admin| held.role(admin) != Role::Admin)?;
             ClientId::new(heir.to_vec()).ok()
         };
-        if self.record()?.may_branch()
-            && self.look(find_heir)?.is_some()
-            && self.read_branches().await? == Some(Mode::Forked)
-            && let Some(heir) = self.look(find_heir)?
-        {
-            self.promote(heir).await?;
-        }
-        Ok(())
-    }
-
-    /// Has a named type, because a call to a group can drive the account's queue, which this one is a part of.
-    fn promote(&self, person: ClientId) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { self.set_role(&person, Role::Admin).await })
+        Box::pin(async move {
+            if self.record()?.may_branch() && self.look(find_heir)?.is_some() {
+                // The person may have another device by now.
+                self.refresh().await?;
+                if let Some(heir) = self.look(find_heir)? {
+                    self.set_role(&heir, Role::Admin).await?;
+                }
+            }
+            Ok(())
+        })
     }
 
     pub(super) fn shared_name(&self) -> Result<Option<String>, Error> {

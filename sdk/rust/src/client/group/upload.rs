@@ -56,7 +56,9 @@ impl GroupDriver<'_> {
         if !self.follows() {
             return Ok(());
         }
-        self.hand_over_last_role().await?;
+        if let Err(error) = self.hand_over_last_role().await {
+            tracing::debug!(%error, "the next admin is not promoted before the sign-out");
+        }
         if !has_own()? {
             return Ok(());
         }
