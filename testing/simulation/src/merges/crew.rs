@@ -284,7 +284,10 @@ impl<'h> Crew<'h> {
                 "authority: {author} lacked the permission for {change:?}, which was acknowledged"
             ));
         }
-        self.ledger.record(author, place, change, answer.is_some());
+        // A device that is still leaving only keeps its request, which may or may not outlast a new invitation.
+        let Device { has_left, was_told_to_leave, .. } = self.devices[author.0];
+        let is_repeated = change == Change::Leave && has_left && !was_told_to_leave;
+        self.ledger.record(author, place, change, answer.is_some() && !is_repeated);
         self.devices[author.0].has_left |= change == Change::Leave;
         if let Register::Device(retired) = register {
             self.close(retired).await;

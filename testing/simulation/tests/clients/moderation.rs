@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mls_client::{
     Notice, Rights, Role,
-    app::{ErrorReason, Group, GroupStatus},
+    app::{Delivery, ErrorReason, Group, GroupStatus},
 };
 use tokio::time::sleep;
 
@@ -239,6 +239,56 @@ fn the_name_of_a_temporary_admin_holds_for_everybody() {
                     "{reader}, {leaves}"
                 );
             }
+        });
+    }
+}
+
+#[test]
+fn a_post_that_a_ban_has_voided_is_not_sent_after_a_new_invitation() {
+    for is_running in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (story, groups, _) = begin(service).await;
+            let post = say(&groups[BOB], "aboard").await;
+            let running = is_running.then(|| story.members[BOB].start());
+            groups[ANN].remove(&["bob"]).await.unwrap();
+            groups[ANN].invite(&["bob"]).await.unwrap();
+            groups[ANN].set_role("bob", Role::Banned).await.unwrap();
+            groups[ANN].set_role("bob", Role::Member).await.unwrap();
+            groups[ANN].invite(&["bob"]).await.unwrap();
+            story.reconnect().await;
+            story.run(ANN).await;
+            match running {
+                Some(running) => running.stop().await,
+                None => story.run(BOB).await,
+            }
+            assert_eq!(groups[BOB].state().unwrap().status, GroupStatus::Member);
+            assert!(!shows(&groups[ANN], "aboard"));
+            assert_ne!(groups[BOB].item(&post).unwrap().unwrap().delivery, Delivery::Sent, "{is_running}");
+        });
+    }
+}
+
+#[test]
+fn a_rejected_name_does_not_return_with_its_author() {
+    for returns_first in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (story, groups, _) = begin(service).await;
+            groups[ANN].rename("ashore").await.unwrap();
+            groups[ANN].remove(&["dee"]).await.unwrap();
+            groups[ANN].set_rights(Rights::EVERYBODY).await.unwrap();
+            groups[DEE].rename("aboard").await.unwrap();
+            if returns_first {
+                groups[ANN].invite(&["dee"]).await.unwrap();
+            }
+            story.reconnect().await;
+            story.finish(&[ANN, DEE]).await;
+            if !returns_first {
+                groups[ANN].invite(&["dee"]).await.unwrap();
+            }
+            story.run(DEE).await;
+            story.finish(&[ANN, CID]).await;
+            let names = [ANN, CID, DEE].map(|of| groups[of].state().unwrap().name.unwrap());
+            assert_eq!(names, ["ashore"; 3], "{returns_first}");
         });
     }
 }

@@ -172,7 +172,9 @@ impl BranchWork<'_> {
                 &LateMessage { entry, seq, rank, accepted_ms, is_read },
             )?;
             messages::mark_for_resend(self.db, &self.group, &id)?;
-        } else if let Some((_, number)) = stored {
+        } else if let Some((old, number)) = stored
+            && !self.may_be_void_since(made, old)?
+        {
             messages::confirm(self.db, &self.group, number)?;
         }
         // The first copy in the log decides whether the message counts.
@@ -193,6 +195,14 @@ impl BranchWork<'_> {
             timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), is_void)?;
         }
         stored.map_or(Ok(()), |(_, number)| self.repeat_late_deletion(made, number))
+    }
+
+    /// Whether a message with this rank is from an earlier membership, and its sender's last removal has spared no posts. A device that was
+    /// out in between has skipped what may have listed the message, so it calls it neither sent nor failed.
+    fn may_be_void_since(&self, made: &Made<'_>, rank: Rank) -> Result<bool, Error> {
+        let stay_end = self.record.last_stay_end;
+        let is_earlier = stay_end > 0 && rank <= Rank::after(self.record.message_number(stay_end));
+        made.author.filter(|_| is_earlier).map_or(Ok(false), |author| Ok(!self.are_posts_spared(author)?))
     }
 
     /// Sends an own deletion again if the log has members who cannot decrypt it. Its target may have been encrypted again for them.
@@ -235,7 +245,7 @@ impl BranchWork<'_> {
 
     /// Whether the log has placed a message behind its sender's removal, which has neither listed nor [spared](super::departures) it. Somebody
     /// who was added on the message's branch is no member of the log's state either, but was not removed.
-    fn is_void(&self, made: &Made<'_>, kind: Kind) -> Result<bool, Error> {
+    pub(super) fn is_void(&self, made: &Made<'_>, kind: Kind) -> Result<bool, Error> {
         let aside = made.author.filter(|_| matches!(made.place, Place::Side { .. }));
         let Some(author) = aside.or(self.late_author(made)).filter(|_| !made.has_signed_out) else {
             return Ok(false);

@@ -15,7 +15,7 @@ use crate::{
         name::{Judgement, may_name},
         roles,
     },
-    model::{Place, Roster, SharedName, backlog::Backlogs},
+    model::{Place, Roster, SharedName, backlog::Backlogs, timeline::Kind},
     store::{Notice, backlogs},
 };
 
@@ -136,13 +136,15 @@ impl BranchWork<'_> {
                     || (recorded.is_late && self.awaits_right_to_name(me)?);
                 // Not all members can read a late name, so it counts only through somebody who may resend it.
                 let reaches_all = may_retell || !recorded.is_late;
+                let has_right =
+                    is_permitted || self.decided_roster().is_some_and(|log| permits_name(log, sender));
                 Judgement {
                     holds: recorded.author_device != AuthorDevice::Retired
-                        && (is_permitted
-                            || self.decided_roster().is_some_and(|log| permits_name(log, sender))
+                        && ((has_right && !self.is_void(made, Kind::Edit)?)
                             || (reaches_all && self.outlasts_permission(made, sender)?)),
-                    // A member who has joined since the name's branch began can go only by the head.
+                    // A member who has joined since the name's branch began can go only by the head. So can an author who was out.
                     is_missed: recorded.is_late
+                        || self.was_removed_since(sender, &made.parent)?
                         || !is_permitted
                         || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
                     may_retell,

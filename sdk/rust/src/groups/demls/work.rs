@@ -24,7 +24,7 @@ use crate::{
     },
     model::{Roster, timeline::Unsent},
     store::{
-        Again, ForkRecord, GroupRecord, OutboxItem, Rank, Status,
+        Again, ForkRecord, GroupRecord, Notice, OutboxItem, Rank, Status,
         branch_entries::{self, KnownEntry},
         groups, history, messages, outbox,
         rosters::{self, Merged},
@@ -340,9 +340,16 @@ impl<'a> BranchWork<'a> {
     /// This client stands in a state from now on (or nowhere), and tells who has come and gone by that.
     pub(super) fn stand(&mut self, state: Option<StateId>) -> Result<(), Error> {
         let (before, after) = (self.roster(self.fork.current())?, self.roster(state)?);
+        let goes_back = self.fork.current().zip(state).is_some_and(|(from, to)| !self.descends(&to, &from));
         self.fork.set_current(state);
         if let (Some(before), Some(after)) = (before, after) {
+            // A device that only the abandoned branch has removed, such as a revoked one, is not new.
+            let former = self.record.former_members.iter().filter(|of| goes_back && after.contains(&of.key));
+            let known = Vec::from_iter(former.map(|of| Notice::NewDevice { member: of.key.member.clone() }));
+            let earlier = std::mem::take(&mut self.notices);
             self.tell_members(&before, &after);
+            self.notices.retain(|notice| !known.contains(notice));
+            self.notices.splice(..0, earlier);
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ use crate::{
     },
     intents::Action,
     model::{
-        Committed, ExternalJoinReason, LeftReason, Roster, Values,
+        Committed, ExternalJoinReason, LeftReason, Roster, SharedName, Values,
         timeline::{Change, ChangeKind},
     },
     store::{
@@ -222,9 +222,14 @@ impl Base {
             };
             record.inviter.clone_from(&old.record.inviter);
             record.provenance.clone_from(&old.record.provenance);
-            record.name.clone_from(&old.record.name);
-            record.skipped_versions.clone_from(&old.record.skipped_versions);
-            record.provisional_names.clone_from(&old.record.provisional_names);
+            if old.record.has_ended() && record.may_branch() {
+                // It has missed the verdicts on the names of its last stay, and must not make a rejected one valid by telling it.
+                record.name = old.record.name.clone().map(SharedName::unverified);
+            } else {
+                record.name.clone_from(&old.record.name);
+                record.skipped_versions.clone_from(&old.record.skipped_versions);
+                record.provisional_names.clone_from(&old.record.provisional_names);
+            }
             record.number_after(&old.record);
             outbox.clone_from(&old.outbox);
         }
