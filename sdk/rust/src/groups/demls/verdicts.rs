@@ -36,11 +36,14 @@ fn action_of(act: &Act, log: &Replica) -> Action {
     }
 }
 
+fn invitee(action: &Action) -> Option<Person> {
+    let Action::Invite(invite) = action else { return None };
+    Person::named(&invite.target.id().0)
+}
+
 fn is_in_force(action: &Action, log: &Replica) -> bool {
     match action {
-        Action::Invite(invite) => {
-            Person::named(&invite.target.id().0).is_some_and(|person| log.holds(&Act::Invite(person)))
-        }
+        Action::Invite(_) => invitee(action).is_some_and(|person| log.holds(&Act::Invite(person))),
         Action::Roles(change) => log.roster().roles().is_some_and(|held| {
             *held == roles::changed(Some(held.clone()), std::slice::from_ref(change), &[])
         }),
@@ -236,7 +239,19 @@ impl BranchWork<'_> {
     /// Ends the changes whose commits a `Stable` mark has made this client forget, without a verdict of its roster.
     pub(super) fn conclude_forgotten_changes(&mut self) {
         let states = self.intents.rows().iter().filter_map(StoredIntent::provisional_in);
-        let forgotten: BTreeSet<StateId> = states.filter(|state| !self.nodes.contains_key(state)).collect();
+        let mut forgotten: BTreeSet<StateId> =
+            states.filter(|state| !self.nodes.contains_key(state)).collect();
+        // Whether an awaited invitee is added shows what the other rosters say.
+        let awaited = self.decided_roster().into_iter().flat_map(Replica::awaited);
+        let awaited: BTreeSet<_> = awaited.map(|device| device.person()).collect();
+        for row in self
+            .intents
+            .rows()
+            .iter()
+            .filter(|row| invitee(&row.action).is_some_and(|of| awaited.contains(&of)))
+        {
+            row.provisional_in().iter().for_each(|state| _ = forgotten.remove(state));
+        }
         let Some(log) = self.decided_roster().filter(|_| !forgotten.is_empty() && self.follows_roster())
         else {
             return;
@@ -271,8 +286,13 @@ impl BranchWork<'_> {
         let others = log.awaited().iter().filter(|device| !gone.contains(&device.client().into()));
         let present: BTreeSet<_> =
             log.tree().devices.iter().chain(others).map(|device| device.person()).collect();
-        let is_out =
-            |person: Person| !present.contains(&person) && log.inviter_of(&person) == Some(&Person::of(me));
+        // A roster that has begun after an own invitation does not know its author.
+        let unjudged = self.intents.rows().iter().filter(|row| row.provisional_in().is_some());
+        let unjudged: BTreeSet<_> = unjudged.filter_map(|row| invitee(&row.action)).collect();
+        let is_out = |person: Person| {
+            !present.contains(&person)
+                && (unjudged.contains(&person) || log.inviter_of(&person) == Some(&Person::of(me)))
+        };
         let out: Vec<_> = gone.iter().filter(|id| Person::named(&id.0).is_some_and(is_out)).collect();
         self.notices.extend(out.into_iter().map(|id| Notice::InvitationWithdrawn { member: id.0.clone() }));
     }
