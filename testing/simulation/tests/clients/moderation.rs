@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use crate::{
     backlogs::{add_thin_line, heal_until_reported, send_ballast},
     branches::story::{heal, story_with},
-    reinvitations::{ANN, BOB, CID, DEE, EVE, NAMES, Story, shows},
+    reinvitations::{ANN, BOB, CID, DEE, EVE, NAMES, SPARE, Story, shows},
     support::{SITES, Service, impatient, simulate_seeds, simulate_with_a_site},
     timeline_rules::say,
     timelines::{exchange, handles},
@@ -291,4 +291,31 @@ fn a_rejected_name_does_not_return_with_its_author() {
             assert_eq!(names, ["ashore"; 3], "{returns_first}");
         });
     }
+}
+
+#[test]
+fn an_invitee_of_a_lost_branch_undoes_the_posts_and_deletions_of_an_admin_who_was_banned_ashore() {
+    simulate_with_a_site(async |service| {
+        let (mut story, groups, _) = begin(service).await;
+        story.reconnect().await;
+        story.members.push(service.open("fay", DEE, impatient()));
+        story.members[SPARE].publish_key_packages().await.unwrap();
+        sleep(Duration::from_secs(10)).await;
+        story.cut().await;
+        groups[ANN].set_rights(Rights::EVERYBODY).await.unwrap();
+        groups[ANN].set_role("dee", Role::Banned).await.unwrap();
+        groups[DEE].invite(&["fay"]).await.unwrap();
+        story.finish(&[SPARE, BOB]).await;
+        let (fay, post) = (&handles(&story.members, &story.id)[SPARE], say(&groups[BOB], "fair").await);
+        story.finish(&[DEE]).await;
+        groups[DEE].delete_message(&post).await.unwrap();
+        say(&groups[DEE], "abuse").await;
+        story.finish(&[SPARE]).await;
+        assert!(shows(fay, "abuse"));
+        story.reconnect().await;
+        story.finish(&[ANN]).await;
+        groups[ANN].invite(&["fay"]).await.unwrap();
+        story.finish(&[SPARE]).await;
+        assert!(!shows(fay, "abuse") && shows(fay, "fair"));
+    });
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use group_log::{
-    ClientId,
+    ClientId, StateId,
     flags::Flags,
     merge::{Act, AuthorDevice, Device, Handshake, Person, Purpose, SignedStatement},
     roles::Role,
@@ -16,6 +16,7 @@ use group_log::{
 use super::{history::Recorded, work::BranchWork};
 use crate::{
     error::Error,
+    groups::common::roles,
     model::MemberId,
     store::{Rank, backlogs, changes, history},
 };
@@ -85,6 +86,14 @@ impl BranchWork<'_> {
             &self.group,
             Rank::after(self.record.message_number(welcome.fork_seq)),
         )?)
+    }
+
+    /// This client enters the log in `state`. While it was a member on a branch only, it has known no ban from another side.
+    pub(super) fn void_posts_of_banned(&self, state: &StateId) -> Result<(), Error> {
+        let Some(welcome) = self.fork.welcome else { return Ok(()) };
+        let Some(roles) = self.look_at(state, roles::of)? else { return Ok(()) };
+        let fork = Rank::after(self.record.message_number(welcome.fork_seq));
+        Ok(history::void_lost(self.db, &self.group, fork, |sender| roles.role(sender) == Role::Banned)?)
     }
 
     /// The gateway that has reported a device's message knows better than the removal whether the device was revoked.

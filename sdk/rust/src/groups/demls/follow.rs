@@ -248,6 +248,7 @@ fn stand_at_head(
         work.events.push(EventKind::WentBack { from, to: Some(at.state) });
     }
     if joining || work.record.status == Status::Waiting {
+        work.void_posts_of_banned(&at.state)?;
         joined(work, at.state, at.epoch)?;
     }
     let opened = work.open(&at.state)?;

@@ -47,8 +47,9 @@ impl BranchWork<'_> {
     /// Whether a deletion is an admin's although the admins after its entry may lack its sender.
     fn outlasts_role(&self, made: &Made<'_>) -> Result<bool, Error> {
         let Some(sender) = made.author.filter(|of| !self.is_banned(of.as_bytes())) else { return Ok(false) };
-        // A later handshake in the same mark may take the role away.
+        // A later handshake in the same mark may take the role away. A member on a branch only goes by the state in which it enters the log.
         let is_in_roster = matches!(made.place, Place::Side { .. })
+            && self.follows_roster()
             && self.decided_roster().is_some_and(|log| log.includes(sender));
         let sender = sender.as_bytes();
         Ok(((is_in_roster || made.has_signed_out) && self.is_of_admin(sender))

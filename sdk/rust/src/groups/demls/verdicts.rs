@@ -102,6 +102,9 @@ impl BranchWork<'_> {
             match (act, refusal) {
                 _ if log.author_of(entry) != Some(&own) => {}
                 (Act::Admit(device), _) if invitees.contains(device.person()) => {}
+                // One call has made both acts.
+                (Act::Unban(person), Some(_))
+                    if handshake.acts().any(|of| *of == Act::Promote(person.clone())) => {}
                 (Act::Admit(device), None) => withdrawn.push(device.client().as_bytes().to_vec()),
                 (Act::Invite(person), None) => withdrawn.push(person.as_bytes().to_vec()),
                 (act, _) => failed.push((action_of(act, log), refusal)),
