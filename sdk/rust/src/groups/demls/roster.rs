@@ -192,8 +192,10 @@ impl BranchWork<'_> {
         match undecided.iter_mut().find(|(known, _)| known.entry == handshake.entry) {
             Some(known) => *known = (handshake, anchor),
             None if has_room => {
+                let descendants =
+                    Vec::from_iter(undecided.extract_if(.., |(of, _)| later.contains(&of.entry)));
                 undecided.push((handshake, anchor));
-                undecided.sort_by_key(|(of, _)| later.contains(&of.entry));
+                undecided.extend(descendants);
             }
             None => {}
         }

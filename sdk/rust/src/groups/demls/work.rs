@@ -346,10 +346,10 @@ impl<'a> BranchWork<'a> {
             // A device that only the abandoned branch has removed, such as a revoked one, is not new.
             let former = self.record.former_members.iter().filter(|of| goes_back && after.contains(&of.key));
             let known = Vec::from_iter(former.map(|of| Notice::NewDevice { member: of.key.member.clone() }));
-            let earlier = std::mem::take(&mut self.notices);
+            let earlier = self.notices.len();
             self.tell_members(&before, &after);
-            self.notices.retain(|notice| !known.contains(notice));
-            self.notices.splice(..0, earlier);
+            let told = self.notices.split_off(earlier);
+            self.notices.extend(told.into_iter().filter(|notice| !known.contains(notice)));
         }
         Ok(())
     }
