@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use concordat_proto::log::v1 as pb;
 use group_log::{
     Content, EntryId, EntryKind, Head, Record, StateId, View,
+    flags::Flags,
     fork::{BranchEntry, ForkView, Recorded},
     merge::{AuthorDevice, Device, Handshake, Notice, Outcome, Refusal, Replica, SignedStatement, Tree},
 };
@@ -53,6 +54,8 @@ struct Folded {
     stored_at: Option<u64>,
     /// The decisions with a refused act that are not stored yet.
     refused: Vec<EntryId>,
+    /// The verdicts on the messages of marks that are not stored yet.
+    standings: Vec<(u64, Vec<u8>)>,
 }
 
 impl RosterCache {
@@ -65,6 +68,16 @@ impl RosterCache {
 }
 
 impl Folded {
+    fn new(seq: u64, replica: Replica) -> Self {
+        Folded {
+            seq,
+            replica: Arc::new(replica),
+            stored_at: None,
+            refused: Vec::new(),
+            standings: Vec::new(),
+        }
+    }
+
     fn edit(&mut self) -> &mut Replica {
         self.stored_at = None;
         Arc::make_mut(&mut self.replica)
@@ -125,15 +138,35 @@ impl Group {
             states.fold_log(&head)?;
             let roster = states.fold_queue(&head.state_id, &queue)?;
             states.roster.provisional = Some((version, roster.clone()));
-            Ok::<_, StoreError>((roster, states.roster.log.as_mut().and_then(Folded::take_checkpoint)))
+            let unstored = states
+                .roster
+                .log
+                .as_mut()
+                .map(|log| (std::mem::take(&mut log.standings), log.take_checkpoint()));
+            Ok::<_, StoreError>((roster, unstored.unwrap_or_default()))
         });
-        let (roster, checkpoint) = fold.await?;
+        let (roster, (standings, checkpoint)) = fold.await?;
+        for (seq, standings) in standings.iter().filter(|(seq, _)| !core.gone && *seq >= core.oldest) {
+            if let Err(error) = self.rows.put_standings(*seq, standings) {
+                tracing::debug!(%error, "cannot store the verdicts on a branch's messages");
+            }
+        }
         if let Some((seq, encoded, refused)) = checkpoint.filter(|_| !core.gone)
             && let Err(error) = self.add_refused(refused).and_then(|()| self.rows.put_roster(seq, &encoded))
         {
             tracing::debug!(%error, "cannot store a group's roster");
         }
         Ok(roster)
+    }
+
+    /// Makes sure that the [standings](GroupRows::standings) are stored up to the entry `seq`. A mark without handshakes causes no fold.
+    pub(super) async fn judge_up_to(&self, seq: u64) -> Result<(), StoreError> {
+        let core = self.core.lock().await;
+        {
+            let cache = &mut self.states.lock().roster;
+            cache.provisional.take_if(|_| cache.log.as_ref().is_some_and(|log| log.seq < seq));
+        }
+        self.roster_in(&core).await.map(drop)
     }
 
     /// The newest decisions in the log of which the roster has refused an act. An author who has joined since cannot tell that itself.
@@ -167,12 +200,7 @@ impl States {
         }
         if log.is_none() {
             let stored = self.rows.roster()?;
-            log = stored.map(|(seq, replica)| Folded {
-                seq,
-                replica: Arc::new(replica),
-                stored_at: Some(seq),
-                refused: Vec::new(),
-            });
+            log = stored.map(|(seq, replica)| Folded { stored_at: Some(seq), ..Folded::new(seq, replica) });
         }
         let first = match &log {
             Some(log) => log.seq + 1,
@@ -188,8 +216,8 @@ impl States {
             {
                 folded.seq = seq;
             } else if log.take().is_some() || matches!(record.kind, EntryKind::Create | EntryKind::Commit) {
-                let replica = self.tree(&record.state_after)?.map(|tree| Arc::new(Replica::new(seq, tree)));
-                log = replica.map(|replica| Folded { seq, replica, stored_at: None, refused: Vec::new() });
+                let replica = self.tree(&record.state_after)?.map(|tree| Replica::new(seq, tree));
+                log = replica.map(|replica| Folded::new(seq, replica));
             }
         }
         self.roster.log = log;
@@ -204,21 +232,36 @@ impl States {
             return Ok(true);
         }
         let Some(stored) = self.rows.entry(seq)? else { return Ok(forgets) };
+        let mut standings = BTreeMap::new();
         for wire in stored.bodies {
             let author = AuthorDevice::from_index(wire.facts.as_ref().map_or(0, |facts| facts.author_device));
             let body = BranchEntry::try_from(wire).map_err(|error| StoreError::damaged("the log", error))?;
-            if body.content.kind() != EntryKind::Application
-                && let id = body.id()
-                && let Some(Recorded::Dead(dead)) = self.rows.recorded(&id)?
-                && let anchor = seq_of_epoch(&self.rows, dead.anchor_epoch)?
-                && let Some(handshake) =
-                    self.branch_handshake(id, &body, anchor, (&record.state_after, folded.replica.tree()))?
+            let id = body.id();
+            let Some(Recorded::Dead(dead)) = self.rows.recorded(&id)? else { continue };
+            let anchor = seq_of_epoch(&self.rows, dead.anchor_epoch)?;
+            if let Content::Application { message } = &body.content {
+                standings.insert(
+                    id.to_bytes(),
+                    folded.replica.standing(anchor, &body.author, author, Flags::of(message)),
+                );
+            } else if let Some(handshake) =
+                self.branch_handshake(id, &body, anchor, (&record.state_after, folded.replica.tree()))?
             {
                 folded.record((seq, anchor), &handshake, Outcome::Lost(author));
             }
         }
         let anchor = seq_of_epoch(&self.rows, record.epoch)?;
         match (stored.entry.content.and_then(|content| content.content), &record.author) {
+            (
+                Some(
+                    pb::content::Content::Side(pb::Side { ids, .. })
+                    | pb::content::Content::Late(pb::Late { ids, .. }),
+                ),
+                _,
+            ) if !standings.is_empty() => {
+                let of_ids = ids.iter().map(|id| standings.get(id).map_or(0, |standing| *standing as u8));
+                folded.standings.push((seq, of_ids.collect()));
+            }
             (Some(pb::content::Content::Stable(stable)), _) => folded.edit().forget(stable.position),
             (Some(pb::content::Content::Commit(commit)), Some(author))
                 if !only_rotates_keys(&commit.message) =>

@@ -181,11 +181,11 @@ impl Subscription {
         }
         let (max, bytes) = (SUBSCRIBER_READ_ENTRIES, SUBSCRIBER_READ_BYTES);
         let entries = log::read(&self.group, &self.paths, self.seq, max, bytes).await?;
+        let entries = for_client(&self.group, entries).await?;
         let Some(last) = entries.last() else { return Ok(None) };
-        self.seq = last.entry.seq;
+        self.seq = last.seq;
         metrics::delivered("copy", entries.len());
-        let entries = entries.into_iter().map(|stored| for_client(&self.group, stored));
-        Ok(Some(entries.map(|entry| entry.map(Event::Entry)).collect::<Result<_, _>>()?))
+        Ok(Some(entries.into_iter().map(Event::Entry).collect()))
     }
 
     /// Older clients that join on a branch read the log from its start, which a site may have only ashore. They get the branch meanwhile.
@@ -266,8 +266,18 @@ pub(crate) fn event(placed: PlacedEntry) -> BranchEvent {
     }
 }
 
-/// An entry of the log for a client, with what a client cannot tell from a mark's ids.
-pub(crate) fn for_client(group: &Group, stored: StoredEntry) -> Result<pb::Entry, GatewayError> {
+/// Entries of the log for a client, with what a client cannot tell from a mark's ids.
+pub(crate) async fn for_client(
+    group: &Group,
+    entries: Vec<StoredEntry>,
+) -> Result<Vec<pb::Entry>, GatewayError> {
+    if let Some(last_mark) = entries.iter().rfind(|stored| !stored.bodies.is_empty()) {
+        group.judge_up_to(last_mark.entry.seq).await?;
+    }
+    entries.into_iter().map(|stored| annotate(group, stored)).collect()
+}
+
+fn annotate(group: &Group, stored: StoredEntry) -> Result<pb::Entry, GatewayError> {
     let StoredEntry { mut entry, bodies } = stored;
     let author_device = entry.facts.as_ref().map_or(0, |facts| facts.author_device);
     entry.facts = (author_device != 0).then(|| pb::CommitFacts { author_device, ..Default::default() });
@@ -275,11 +285,15 @@ pub(crate) fn for_client(group: &Group, stored: StoredEntry) -> Result<pb::Entry
     match entry.content.as_mut().and_then(|content| content.content.as_mut()) {
         Some(Content::Side(side)) => {
             side.author_devices = author_devices(&side.ids, bodies);
+            side.standings = group.rows.standings(entry.seq)?.into();
             if !side.owed.is_empty() {
                 side.owed_leaf_indices = owed_indices(group, &side.owed)?;
             }
         }
-        Some(Content::Late(late)) => late.author_devices = author_devices(&late.ids, bodies),
+        Some(Content::Late(late)) => {
+            late.author_devices = author_devices(&late.ids, bodies);
+            late.standings = group.rows.standings(entry.seq)?.into();
+        }
         _ => {}
     }
     Ok(entry)

@@ -1,6 +1,7 @@
 //! A checkpoint of a group's roster, which outlasts the entries that it was folded from.
 
 use group_log::{EntryId, View, merge::Replica};
+use rocksdb::WriteBatch;
 
 use super::{GroupRows, STAMPS, StoreError, prefix};
 
@@ -12,6 +13,24 @@ impl GroupRows {
 
     fn refused_key(&self) -> Vec<u8> {
         [&prefix(STAMPS, &self.group)[..], b"refused"].concat()
+    }
+
+    fn standings_key(&self, seq: u64) -> Vec<u8> {
+        [&prefix(STAMPS, &self.group)[..], b"standings", &seq.to_be_bytes()].concat()
+    }
+
+    /// The roster's verdicts on the messages of the mark `seq`, one byte for each of its ids.
+    pub(crate) fn standings(&self, seq: u64) -> Result<Vec<u8>, StoreError> {
+        Ok(self.store.get(&self.standings_key(seq))?.unwrap_or_default())
+    }
+
+    /// Must precede the checkpoint that includes this mark.
+    pub(crate) fn put_standings(&self, seq: u64, standings: &[u8]) -> Result<(), StoreError> {
+        self.store.put(&self.standings_key(seq), standings)
+    }
+
+    pub(super) fn prune_standings(&self, batch: &mut WriteBatch, before: u64) {
+        batch.delete_range(self.standings_key(0), self.standings_key(before));
     }
 
     /// The newest decisions of which the roster has refused an act, oldest first.

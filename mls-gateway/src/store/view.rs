@@ -112,6 +112,7 @@ impl GroupRows {
         self.put_stamps(&mut batch, &pruned.entry, facts)?;
         if oldest < pruned.entry.seq {
             batch.delete_range(self.numbered(ENTRY, oldest), self.numbered(ENTRY, pruned.entry.seq));
+            self.prune_standings(&mut batch, pruned.entry.seq);
         }
         let dequeued = self.dequeue(&mut batch, change.recorded.keys())?;
         self.store.write(batch).map(|()| dequeued)
@@ -208,6 +209,7 @@ impl GroupRows {
     pub(crate) fn prune_log(&self, from: u64, before: u64) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         batch.delete_range(self.numbered(ENTRY, from), self.numbered(ENTRY, before));
+        self.prune_standings(&mut batch, before);
         self.store.write(batch)
     }
 

@@ -24,6 +24,7 @@ mod provisional;
 mod register;
 mod replica;
 mod roster;
+mod standing;
 mod statement;
 mod succession;
 mod tree;
@@ -36,6 +37,7 @@ pub use self::{
     register::{MAX_CONCURRENT_WRITES, Register},
     replica::{AuthorDevice, Outcome, Replica},
     roster::{MAX_EXCLUDED_DEVICES, MAX_OBSOLETE_REGISTERS, Roster},
+    standing::Standing,
     statement::{SignedStatement, Statement, authenticated_data_without_statement, split_authenticated_data},
     succession::Succession,
     tree::Tree,

@@ -176,7 +176,7 @@ impl Forkable {
             .map_err(StoreError::from)?
             .map_err(|error| cursor_error(&error))?;
         let entries = read_log(copy, self.registry.paths(), seq, max as usize, CLIENT_PAGE_BYTES).await?;
-        let entries = entries.into_iter().map(|stored| for_client(copy, stored)).collect::<Result<_, _>>()?;
+        let entries = for_client(copy, entries).await?;
         Ok(ReadEntriesResponse { entries, head: Some((&head).into()) })
     }
 

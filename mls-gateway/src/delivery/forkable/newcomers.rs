@@ -11,7 +11,6 @@ use concordat_proto::{
 use futures::future::join_all;
 use group_log::{
     ClientId, Content, GroupId, StateId, View,
-    account::Restriction,
     fork::ForkView,
     membership::{State, Tree, due_leaves, standing},
     merge::{Device, Person, Replica},
@@ -44,25 +43,13 @@ impl Delivery {
         Ok(welcomes)
     }
 
-    /// The devices of a person that had no chance to join before its last leaf became due. A site reports a new device together with the
-    /// revocation of the old one, so that is also every device that the directory has heard of only since.
-    async fn successors(
-        &self,
-        reader: &ClientId,
-        person: &ClientId,
-        are_all_kept_out: bool,
-    ) -> Result<Vec<Bytes>, GatewayError> {
+    /// The current devices of a person whose last leaf is due. One that has joined on a branch does not know that it should join by itself.
+    async fn successors(&self, reader: &ClientId, person: &ClientId) -> Result<Vec<Bytes>, GatewayError> {
         let people = std::slice::from_ref(person);
-        let mut devices = match self.directory.copy().and_then(|copy| copy.accounts(reader, people)) {
+        let devices = match self.directory.copy().and_then(|copy| copy.accounts(reader, people)) {
             Some(copied) => copied.devices,
             None => self.directory.accounts(reader, people).await?.devices,
         };
-        if !are_all_kept_out && !devices.is_empty() {
-            let revoked_at = self.restrictions.of_directory(person.as_bytes(), Restriction::revoked_at);
-            // The directory returns `seen_at` only to the account's owner.
-            devices = self.directory.accounts(person, people).await?.devices;
-            devices.retain(|device| revoked_at.is_some_and(|at| device.seen_at > at));
-        }
         Ok(devices.into_iter().map(|device| device.client_id).collect())
     }
 
@@ -140,14 +127,10 @@ impl Forkable {
             let Ok(Ok(is_needed)) = is_needed else { break };
             devices.extend(is_needed.then(|| client.to_bytes()));
         }
-        // In the log a device joins by itself, unless a removal is owed.
-        let is_kept_out = self.copy.head()?.is_none_or(|head| head.state_id != at)
-            || !self.copy.rows.fork()?.owed.is_empty()
-            || !self.registry.paths().reaches_quorum(self.copy.shard);
         let people = about_to_be_lost.iter().take(NEWCOMERS_MAX / 4);
         // A removal does not wait for the directory.
-        let successors = people
-            .map(|person| timeout(PARENT_TIMEOUT / 2, delivery.successors(reader, person, is_kept_out)));
+        let successors =
+            people.map(|person| timeout(PARENT_TIMEOUT / 2, delivery.successors(reader, person)));
         devices.extend(join_all(successors).await.into_iter().flatten().flatten().flatten());
         Ok(devices.into_iter().take(NEWCOMERS_MAX).collect())
     }

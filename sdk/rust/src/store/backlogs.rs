@@ -14,9 +14,6 @@ use crate::{
     },
 };
 
-/// The key of the list of names. No device has an empty id.
-const NAMES: &[u8] = b"";
-
 /// An SQL condition: the row `m` of `messages` is listed, or is later than its sender's removal on a lost branch.
 pub(super) fn is_listed() -> String {
     format!(
@@ -68,51 +65,56 @@ pub(crate) fn write(
     trim(db, group)
 }
 
-/// Adds the names at the front of a list to those that count although their senders have lost the permission.
-pub(crate) fn add_names(db: &Connection, group: &GroupId, seq: u64, ids: &[u8]) -> Result<(), StoreError> {
-    add(db, group, seq, NAMES, &ids[..ids.len().min(MAX_PROVISIONAL_NAMES * ID_BYTES)])
+/// A list of messages that count although their sender has lost the permission. Later lists add to it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kept {
+    /// Deletions that count as an admin's.
+    Deletions = 0,
+    /// Any messages of a device that the roster no longer has.
+    Messages = 1,
+    /// The names of all senders. They are at the front of a handshake's list.
+    Names,
 }
 
-/// The key of a former admin's list. No device has so long an id.
-fn key_of_deletions(sender: &[u8]) -> Vec<u8> {
-    [&[0; MAX_CLIENT_ID_BYTES], sender].concat()
+impl Kept {
+    /// No device has an empty id, or so long a one.
+    fn key(self, sender: &[u8]) -> Vec<u8> {
+        if self == Kept::Names { Vec::new() } else { [&[self as u8; MAX_CLIENT_ID_BYTES], sender].concat() }
+    }
 }
 
-/// Lets these deletions count as an admin's, although their sender has lost that role.
-pub(crate) fn add_deletions(
+pub(crate) fn add(
     db: &Connection,
     group: &GroupId,
     seq: u64,
+    kept: Kept,
     sender: &[u8],
     ids: &[u8],
 ) -> Result<(), StoreError> {
-    let update = format!(
-        "UPDATE messages INDEXED BY undecided_deletions SET by_admin = 1
-         WHERE group_id = ?1 AND kind = 4 AND by_admin IS NULL AND position = ?2 AND sender = ?3 AND instr(?4, substr(entry_id, 1, {ID_BYTES}))"
-    );
-    db.execute(&update, params![group.as_bytes(), Rank::UNDECIDED.0, sender, ids])?;
-    add(db, group, seq, &key_of_deletions(sender), ids)
-}
-
-pub(crate) fn has_deletion(
-    db: &Connection,
-    group: &GroupId,
-    sender: &[u8],
-    entry: &EntryId,
-) -> Result<bool, StoreError> {
-    Ok(find(db, group, &key_of_deletions(sender), entry)?.is_some())
-}
-
-fn add(db: &Connection, group: &GroupId, seq: u64, key: &[u8], ids: &[u8]) -> Result<(), StoreError> {
+    if kept == Kept::Deletions {
+        let update = format!(
+            "UPDATE messages INDEXED BY undecided_deletions SET by_admin = 1
+             WHERE group_id = ?1 AND kind = 4 AND by_admin IS NULL AND position = ?2 AND sender = ?3 AND instr(?4, substr(entry_id, 1, {ID_BYTES}))"
+        );
+        db.execute(&update, params![group.as_bytes(), Rank::UNDECIDED.0, sender, ids])?;
+    }
+    let (key, most) =
+        (kept.key(sender), if kept == Kept::Names { MAX_PROVISIONAL_NAMES } else { MAX_BACKLOG_MESSAGES });
     let mut query = db.prepare_cached("SELECT ids FROM backlogs WHERE group_id = ?1 AND member = ?2")?;
     let older: Option<Vec<u8>> =
         query.query_row(params![group.as_bytes(), key], |row| row.get(0)).optional()?;
-    let all = ids.iter().copied().chain(older.unwrap_or_default());
-    write(db, group, seq, key, false, &Vec::from_iter(all.take(MAX_BACKLOG_MESSAGES * ID_BYTES)))
+    let all = ids.iter().copied().take(most * ID_BYTES).chain(older.unwrap_or_default());
+    write(db, group, seq, &key, false, &Vec::from_iter(all.take(MAX_BACKLOG_MESSAGES * ID_BYTES)))
 }
 
-pub(crate) fn has_name(db: &Connection, group: &GroupId, entry: &EntryId) -> Result<bool, StoreError> {
-    Ok(find(db, group, NAMES, entry)?.is_some())
+pub(crate) fn has(
+    db: &Connection,
+    group: &GroupId,
+    kept: Kept,
+    sender: &[u8],
+    entry: &EntryId,
+) -> Result<bool, StoreError> {
+    Ok(find(db, group, &kept.key(sender), entry)?.is_some())
 }
 
 /// The entry `seq` has recorded a lost commit whose removal of a device is owed.

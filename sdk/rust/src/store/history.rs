@@ -162,23 +162,6 @@ pub(crate) fn doubt_own(db: &Connection, group: &GroupId, rank: Rank) -> Result<
     numbers.into_iter().try_for_each(|number| timeline::decided(db, &group.into(), number, false))
 }
 
-/// Voids the messages of such senders that the log has recorded as lost entries after `rank`.
-pub(crate) fn void_lost(
-    db: &Connection,
-    group: &GroupId,
-    rank: Rank,
-    is_meant: impl Fn(&[u8]) -> bool,
-) -> Result<(), StoreError> {
-    let mut query = db.prepare(
-        "SELECT seq, sender FROM messages INDEXED BY messages_by_position WHERE group_id = ?1 AND position > ?2 AND place = 2 AND NOT is_void",
-    )?;
-    let rows = query.query_map(params![group.as_bytes(), rank.0], |row| {
-        Ok(is_meant(&row.get::<_, Vec<u8>>(1)?).then_some(row.get(0)?))
-    })?;
-    let numbers: Vec<i64> = rows.filter_map(Result::transpose).collect::<Result<_, _>>()?;
-    numbers.into_iter().try_for_each(|number| timeline::decided(db, &group.into(), number, true))
-}
-
 /// The senders and epochs of the messages that the log has recorded after its entry `log_seq`, which ends at `rank`.
 pub(crate) fn senders_after(
     db: &Connection,

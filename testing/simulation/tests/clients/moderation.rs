@@ -319,3 +319,86 @@ fn an_invitee_of_a_lost_branch_undoes_the_posts_and_deletions_of_an_admin_who_wa
         assert!(!shows(fay, "abuse") && shows(fay, "fair"));
     });
 }
+
+/// Dee has invited Fay aboard, after a commit ashore. Ends with the line cut.
+async fn with_an_invitee_aboard(service: &Service) -> (Story<'_>, Vec<Group>) {
+    let (mut story, groups, _) = begin(service).await;
+    groups[ANN].set_rights(Rights::EVERYBODY).await.unwrap();
+    story.reconnect().await;
+    story.members.push(service.open("fay", DEE, impatient()));
+    story.members[SPARE].publish_key_packages().await.unwrap();
+    story.finish(&[BOB, DEE, EVE]).await;
+    sleep(Duration::from_secs(10)).await;
+    story.cut().await;
+    groups[ANN].update().await.unwrap();
+    groups[DEE].invite(&["fay"]).await.unwrap();
+    story.finish(&[SPARE, BOB, EVE]).await;
+    let groups = handles(&story.members, &story.id);
+    (story, groups)
+}
+
+/// The invitee of a lost branch cannot read the log's commits, and the log never has a leaf for it that a removal could take.
+#[test]
+fn all_members_of_a_lost_branch_undo_the_edits_deletions_and_names_of_a_removed_author_unless_they_are_listed()
+ {
+    for (author, remover) in [(EVE, ANN), (EVE, DEE), (SPARE, DEE)] {
+        simulate_with_a_site(async |service| {
+            let (story, groups) = with_an_invitee_aboard(service).await;
+            let (edited, deleted) = (say(&groups[author], "draft").await, say(&groups[author], "slip").await);
+            send_ballast(&groups[BOB]).await;
+            groups[author].edit(&edited, "final").await.unwrap();
+            groups[author].delete_message(&deleted).await.unwrap();
+            groups[author].rename("aboard").await.unwrap();
+            story.finish(&[BOB, DEE, EVE, SPARE]).await;
+            groups[remover].remove(&[if author == EVE { "eve" } else { "fay" }]).await.unwrap();
+            story.reconnect().await;
+            let readers = [ANN, BOB, DEE, EVE + SPARE - author];
+            story.finish(&readers).await;
+            story.finish(&readers).await;
+            let is_listed = remover == DEE;
+            for reader in readers {
+                let shown = ["final", "draft", "slip"].map(|text| shows(&groups[reader], text));
+                let is_renamed = groups[reader].state().unwrap().name.as_deref() == Some("aboard");
+                assert_eq!(
+                    (shown, is_renamed),
+                    ([is_listed, !is_listed, !is_listed], is_listed),
+                    "reader {reader}, author {author}, remover {remover}"
+                );
+            }
+        });
+    }
+}
+
+#[test]
+fn the_invitee_of_a_lost_branch_undoes_a_name_while_no_admin_runs() {
+    simulate_with_a_site(async |service| {
+        let (story, groups) = with_an_invitee_aboard(service).await;
+        groups[EVE].rename("aboard").await.unwrap();
+        story.finish(&[SPARE]).await;
+        assert_eq!(groups[SPARE].state().unwrap().name.as_deref(), Some("aboard"));
+        groups[ANN].set_rights(Rights::ADMINS_ONLY).await.unwrap();
+        story.reconnect().await;
+        story.finish(&[BOB, SPARE]).await;
+        assert_eq!(groups[SPARE].state().unwrap().name, groups[ANN].state().unwrap().name);
+    });
+}
+
+#[test]
+fn a_late_name_that_nobody_can_send_again_holds_for_nobody() {
+    simulate_with_a_site(async |service| {
+        let (story, groups, _) = begin(service).await;
+        groups[DEE].rename("aboard").await.unwrap();
+        story.finish(&[BOB]).await;
+        groups[ANN].update().await.unwrap();
+        service.evict(SITES - 1).await;
+        service.stable(&story.id).await;
+        story.finish(&[ANN]).await;
+        story.reconnect().await;
+        story.finish(&[BOB, ANN]).await;
+        assert_eq!(groups[BOB].state().unwrap().name, groups[ANN].state().unwrap().name);
+        story.finish(&[DEE, BOB, ANN]).await;
+        assert!(
+            [ANN, BOB, DEE].iter().all(|of| groups[*of].state().unwrap().name.as_deref() == Some("aboard"))
+        );
+    });
+}

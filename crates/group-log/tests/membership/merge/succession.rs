@@ -9,10 +9,10 @@ use group_log::{
     EntryId, StateId,
     flags::Flags,
     merge::{
-        Act, AuthorDevice, Handshake, Notice, Outcome, Person, Replica, Seen, SignedStatement, Statement,
-        Tree,
+        Act, AuthorDevice, Handshake, Notice, Outcome, Person, Replica, Seen, SignedStatement, Standing,
+        Statement, Tree,
     },
-    roles::{Role, Roles},
+    roles::{Right, Role, Roles},
 };
 
 use super::replicas::{device, message};
@@ -236,4 +236,29 @@ fn a_demoted_admin_cannot_name_an_heir_by_claiming_that_the_other_admin_is_gone(
     ship.leave("cid");
     ship.record(&mut log, 3, false);
     assert!(log.holds(&Act::Demote(person("dee"))));
+}
+
+#[test]
+fn the_standing_of_an_author_follows_the_roster_before_any_repair() {
+    use Standing::{Banned, Lapsed, Permitted, Unknown};
+    let changes = [
+        (Act::Promote(person("dee")), [Permitted, Permitted]),
+        (Act::Withhold(Right::SetPolicy), [Permitted, Lapsed]),
+        (Act::Remove(person("dee")), [Lapsed, Lapsed]),
+        (Act::Ban(person("dee")), [Banned, Banned]),
+    ];
+    for (act, expected) in changes {
+        let (mut ship, mut log) = (Branch::new(), Replica::new(1, start()));
+        ship.decide("ann", Act::Grant(Right::SetPolicy));
+        ship.decide("ann", act.clone());
+        ship.record(&mut log, 2, false);
+        let standing =
+            |anchor, name, flags| log.standing(anchor, device(name).client(), AuthorDevice::Unknown, flags);
+        assert_eq!(
+            [Flags::default(), Flags::NAME].map(|flags| standing(1, "dee", flags)),
+            expected,
+            "{act:?}"
+        );
+        assert_eq!([standing(0, "dee", Flags::NAME), standing(1, "fay", Flags::NAME)], [Unknown; 2]);
+    }
 }

@@ -42,18 +42,19 @@ fn names(entry: &pb::Entry) -> &[bytes::Bytes] {
     }
 }
 
-fn owed_leaves(entry: &pb::Entry) -> Vec<u32> {
+/// The owed leaves, the authors' devices and their standings.
+fn annotations(entry: &pb::Entry) -> (Vec<u32>, Vec<u8>, Vec<u8>) {
     match entry.content.as_ref().and_then(|content| content.content.as_ref()) {
-        Some(pb::content::Content::Side(side)) => side.owed_leaf_indices.clone(),
-        _ => Vec::new(),
-    }
-}
-
-fn author_devices(entry: &pb::Entry) -> Vec<u8> {
-    match entry.content.as_ref().and_then(|content| content.content.as_ref()) {
-        Some(pb::content::Content::Side(side)) => side.author_devices.to_vec(),
-        Some(pb::content::Content::Late(late)) => late.author_devices.to_vec(),
-        _ => entry.facts.iter().filter_map(|facts| facts.author_device.try_into().ok()).collect(),
+        Some(pb::content::Content::Side(side)) => {
+            (side.owed_leaf_indices.clone(), side.author_devices.to_vec(), side.standings.to_vec())
+        }
+        Some(pb::content::Content::Late(late)) => {
+            (Vec::new(), late.author_devices.to_vec(), late.standings.to_vec())
+        }
+        _ => {
+            let device = entry.facts.iter().filter_map(|facts| facts.author_device.try_into().ok());
+            (Vec::new(), device.collect(), Vec::new())
+        }
     }
 }
 
@@ -178,9 +179,9 @@ impl GroupDriver<'_> {
             [] => Vec::new(),
             ids => self.bodies(ids).await?,
         };
-        let (owed_leaves, author_devices) = (owed_leaves(&entry), author_devices(&entry));
+        let (owed_leaves, author_devices, standings) = annotations(&entry);
         let accepted_ms = entry.accepted_ms;
-        Ok(Followed { entry: log_entry(entry, bodies)?, owed_leaves, author_devices, accepted_ms })
+        Ok(Followed { entry: log_entry(entry, bodies)?, owed_leaves, author_devices, standings, accepted_ms })
     }
 
     fn apply_batch(&self, batch: &[Followed]) -> Result<(), Error> {

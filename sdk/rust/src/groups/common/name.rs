@@ -94,6 +94,13 @@ impl Base {
         }
     }
 
+    /// Puts a name that some members cannot decrypt into the outbox, unless a newer one has replaced it there or in the log.
+    pub(crate) fn repeat_name(&mut self, name: &SharedName) {
+        if !self.record.leaving && Some(name) > self.highest_name(|_| false).as_ref() {
+            self.queue_name(name);
+        }
+    }
+
     fn queue_name(&mut self, name: &SharedName) {
         self.outbox.retain(|item| !item.is_name() || !item.message.is_empty());
         self.push_item(OutboxKind::Message, name.encode(), Some(Special::Name));

@@ -9,7 +9,7 @@ use group_log::{
     ClientId, Content, EntryId, StateId,
     flags::Flags,
     fork::BranchEntry,
-    merge::{Act, Person},
+    merge::{Act, Person, Standing},
     person::person_of,
     roles::{Role, Roles},
 };
@@ -129,7 +129,9 @@ impl BranchWork<'_> {
         let is_added = |of: &Addition| {
             of.invitee.member == author.as_bytes() && self.descends(&made.parent, &StateId(of.commit))
         };
-        Ok(self.decided_roster().is_some_and(|log| log.includes(author))
+        let is_in = made.standing == Standing::Permitted
+            || self.decided_roster().is_some_and(|log| log.includes(author));
+        Ok(is_in
             && (self.fork.additions.iter().any(is_added)
                 || backlogs::lost_commit(self.db, &self.group, author.as_bytes())?.is_some()))
     }

@@ -75,6 +75,7 @@ pub(crate) fn learn(
         },
         index: None,
         has_signed_out: false,
+        standing: Default::default(),
     };
     let name = work.shown_name();
     let taken = match &entry.content {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use group_log::{
-    ClientId, StateId,
+    ClientId,
     flags::Flags,
     merge::{Act, AuthorDevice, Device, Handshake, Person, Purpose, SignedStatement},
     roles::Role,
@@ -16,7 +16,6 @@ use group_log::{
 use super::{history::Recorded, work::BranchWork};
 use crate::{
     error::Error,
-    groups::common::roles,
     model::MemberId,
     store::{Rank, backlogs, changes, history},
 };
@@ -53,6 +52,26 @@ impl BranchWork<'_> {
         Ok(decided)
     }
 
+    /// The log's commit `message` removes this client, which may have processed it on a branch already. If the client `returns`, the commit
+    /// only repairs what its branch has undone, and so voids no post.
+    pub(super) fn note_own_removal(
+        &mut self,
+        me: &ClientId,
+        message: &[u8],
+        epoch: u64,
+        returns: bool,
+    ) -> Result<(), Error> {
+        let ban = Act::Ban(Person::of(me));
+        let is_noted = changes::departure(self.db, &self.group, me.as_bytes())? == Some(epoch);
+        let is_spared = !is_noted
+            && !self.note_departures(&[me.as_bytes()], message, epoch)?.is_empty()
+            && SignedStatement::of(message).is_none_or(|signed| !signed.statement.acts.contains(&ban));
+        if is_spared || returns {
+            changes::spare_posts(self.db, &self.group, me.as_bytes(), true)?;
+        }
+        Ok(())
+    }
+
     /// The roster has folded the commit that removes these devices by a decision. It may have refused a ban that the MLS state has.
     pub(super) fn spare_unless_banned(&self, removed: &[&[u8]]) -> Result<(), Error> {
         for member in removed.iter().filter(|member| !self.is_banned(member)) {
@@ -86,14 +105,6 @@ impl BranchWork<'_> {
             &self.group,
             Rank::after(self.record.message_number(welcome.fork_seq)),
         )?)
-    }
-
-    /// This client enters the log in `state`. While it was a member on a branch only, it has known no ban from another side.
-    pub(super) fn void_posts_of_banned(&self, state: &StateId) -> Result<(), Error> {
-        let Some(welcome) = self.fork.welcome else { return Ok(()) };
-        let Some(roles) = self.look_at(state, roles::of)? else { return Ok(()) };
-        let fork = Rank::after(self.record.message_number(welcome.fork_seq));
-        Ok(history::void_lost(self.db, &self.group, fork, |sender| roles.role(sender) == Role::Banned)?)
     }
 
     /// The gateway that has reported a device's message knows better than the removal whether the device was revoked.

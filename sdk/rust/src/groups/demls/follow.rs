@@ -9,7 +9,7 @@ use group_log::{
     flags::Flags,
     fork::{BranchEntry, Item, LogEntry, Mark},
     hash::entry_id,
-    merge::{AuthorDevice, Person},
+    merge::{AuthorDevice, Person, Standing},
 };
 
 use super::{
@@ -39,13 +39,22 @@ pub(crate) struct Followed {
     pub(crate) owed_leaves: Vec<u32>,
     /// For a message, or for the entries of a mark in its order: the numbers of their [`AuthorDevice`].
     pub(crate) author_devices: Vec<u8>,
+    /// For the entries of a mark: the numbers of their [`Standing`].
+    pub(crate) standings: Vec<u8>,
     /// When it was accepted, in milliseconds since 1970; 0 if that is not known.
     pub(crate) accepted_ms: u64,
 }
 
 impl Followed {
-    pub(super) fn author_device(&self, index: usize) -> AuthorDevice {
-        AuthorDevice::from_index(self.author_devices.get(index).map_or(0, |number| (*number).into()))
+    /// What is recorded about the entry of a mark with this index, or for 0 about the entry itself.
+    pub(super) fn recorded(&self, index: usize) -> Recorded {
+        let number = |of: &[u8]| of.get(index).copied().unwrap_or(0);
+        Recorded {
+            is_late: matches!(self.entry.item, Item::Mark(Mark::Late { .. })),
+            accepted_ms: self.accepted_ms,
+            author_device: AuthorDevice::from_index(number(&self.author_devices).into()),
+            standing: Standing::from_index(number(&self.standings)),
+        }
     }
 }
 
@@ -55,7 +64,6 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
     let at = work.verify(entry)?;
     work.start_roster()?;
     let stood_in = work.fork.current();
-    let recorded = Recorded { accepted_ms: followed.accepted_ms, ..Recorded::default() };
     match &entry.item {
         Item::Content(Content::Create(create)) => created(work, entry, &create.group_info)?,
         Item::Content(content @ Content::Commit(commit)) => {
@@ -65,11 +73,11 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
             }
         }
         Item::Content(content @ (Content::Proposal { message } | Content::Application { message })) => {
-            let author_device = followed.author_device(0);
+            let recorded = followed.recorded(0);
             if let Some(author) = &entry.author {
-                work.note_author_device(author, author_device)?;
+                work.note_author_device(author, recorded.author_device)?;
             }
-            said(work, entry, (content, message), Recorded { author_device, ..Recorded::default() }, me)?;
+            said(work, entry, (content, message), recorded, me)?;
         }
         Item::Content(Content::PolicyChange { policy, turns: _ }) => policy_changed(work, *policy),
         Item::Content(Content::Close) => {
@@ -77,12 +85,10 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
             work.tell_closed(entry.author.as_ref(), me);
         }
         Item::Mark(Mark::Side { ids, .. }) => {
-            put_aside(work, followed, ids, recorded, me)?;
+            put_aside(work, followed, ids, me)?;
             work.owe(&followed.owed_leaves)?;
         }
-        Item::Mark(Mark::Late { ids }) => {
-            put_aside(work, followed, ids, Recorded { is_late: true, ..recorded }, me)?
-        }
+        Item::Mark(Mark::Late { ids }) => put_aside(work, followed, ids, me)?,
         Item::Mark(Mark::Stable { position }) => work.settle_up_to(*position)?,
     }
     work.record.advance(at);
@@ -150,6 +156,7 @@ fn committed(
         place: Place::Canonical { seq: entry.seq },
         index: None,
         has_signed_out: false,
+        standing: Default::default(),
     };
     let joining = work.record.status == Status::Joining;
     let before =
@@ -160,6 +167,7 @@ fn committed(
         work.events.push(EventKind::Stuck { seq: entry.seq, reason });
         return Ok(false);
     }
+    work.keep_unjudged_lists(entry.seq, &head, message)?;
     work.note_backlog_of_commit(state, message, entry.seq, me)?;
     work.reserve_positions(entry.seq, &predecessors::of(message))?;
     let known = work.node(&made.id)?.unwrap_or_else(|| made.node(me));
@@ -183,10 +191,14 @@ fn committed(
     work.spare_unless_banned(&removed)?;
     work.intents.confirm_branch(state);
     work.fork.additions.retain(|addition| addition.commit != state.0);
+    let returns = taken == Taken::Removed && work.awaits_return(message, me);
+    if taken == Taken::Removed {
+        work.note_own_removal(me, message, at.epoch, returns)?;
+    }
     match taken {
         // The branch that is winning has added this client again.
         Taken::Removed if work.fork.current().is_some_and(|current| work.descends(&current, &state)) => {}
-        Taken::Removed if work.awaits_return(message, me) => {
+        Taken::Removed if returns => {
             work.fork.note_out_of_log();
             work.fork.owed.clear();
             let from = work.fork.current();
@@ -248,7 +260,6 @@ fn stand_at_head(
         work.events.push(EventKind::WentBack { from, to: Some(at.state) });
     }
     if joining || work.record.status == Status::Waiting {
-        work.void_posts_of_banned(&at.state)?;
         joined(work, at.state, at.epoch)?;
     }
     let opened = work.open(&at.state)?;
@@ -297,6 +308,7 @@ fn said(
         place: Place::Canonical { seq: entry.seq },
         index: None,
         has_signed_out: entry.author.as_ref().is_some_and(|author| work.has_signed_out(author, recorded)),
+        standing: Standing::Unknown,
     };
     decide(work, &made, message, Verdict { seq: entry.seq, dead: false }, recorded, me)?;
     if matches!(content, Content::Proposal { .. }) {
@@ -328,6 +340,7 @@ fn decide(
         work.fork.note_recorded(made.parent, verdict.seq);
     }
     if matches!(made.content, Content::Proposal { .. }) {
+        work.keep_unjudged_lists(verdict.seq, &made.parent, message)?;
         work.note_backlog_of_proposal(made, message, verdict.seq)?;
         if made.author == Some(me) && work.record.status == Status::Waiting {
             work.conclude_leave();
@@ -359,7 +372,6 @@ fn put_aside(
     work: &mut BranchWork<'_>,
     followed @ Followed { entry, .. }: &Followed,
     ids: &[EntryId],
-    recorded: Recorded,
     me: &ClientId,
 ) -> Result<(), Error> {
     let bodies: BTreeMap<_, &BranchEntry> = entry.bodies.iter().map(|body| (body.id(), body)).collect();
@@ -373,14 +385,12 @@ fn put_aside(
             }
         };
         let body = bodies.get(id).copied().or(kept.as_ref());
-        let author = followed.author_device(index);
+        let recorded @ Recorded { author_device: author, .. } = followed.recorded(index);
         if let Some(body) = body.filter(|body| matches!(body.content, Content::Application { .. })) {
             work.note_author_device(&body.author, author)?;
         }
         match body {
-            Some(body) => {
-                lost(work, (index, *id), body, verdict, Recorded { author_device: author, ..recorded }, me)?
-            }
+            Some(body) => lost(work, (index, *id), body, verdict, recorded, me)?,
             None => lost_without_body(work, id, verdict)?,
         }
         // A statement's signature does not cover the lists.
@@ -395,8 +405,9 @@ fn put_aside(
             work.renew_keys();
         }
     }
-    commits.iter().try_for_each(|commit| work.note_backlog_of_lost(commit, entry.seq, recorded.is_late))?;
-    work.events.push(EventKind::PutAside { seq: entry.seq, entries: ids.len(), late: recorded.is_late });
+    let Recorded { is_late, .. } = followed.recorded(0);
+    commits.iter().try_for_each(|commit| work.note_backlog_of_lost(commit, entry.seq, is_late))?;
+    work.events.push(EventKind::PutAside { seq: entry.seq, entries: ids.len(), late: is_late });
     go_back(work, entry.seq)
 }
 
@@ -417,9 +428,11 @@ fn lost(
         place: Place::Side { entry: id, seq: verdict.seq },
         index: Some(index),
         has_signed_out: work.has_signed_out(&body.author, recorded),
+        standing: work.standing(&id, body, recorded)?,
     };
     match &body.content {
         Content::Commit(commit) => {
+            work.keep_unjudged_lists(verdict.seq, &made.parent, &commit.message)?;
             let taken = match work.record.status == Status::Joining && !work.states.contains(&made.parent) {
                 true => Taken::NotEntitled,
                 false => work.take_commit(&made, &commit.message)?,
@@ -458,6 +471,7 @@ fn lost_without_body(work: &mut BranchWork<'_>, id: &EntryId, verdict: Verdict) 
             place,
             index: None,
             has_signed_out: false,
+            standing: Default::default(),
         };
         debug_assert!(work.states.contains(&state));
         work.take_commit(&made, &[])?;

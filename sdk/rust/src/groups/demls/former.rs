@@ -113,6 +113,7 @@ impl BranchWork<'_> {
             place: Place::Side { entry: id, seq },
             index: None,
             has_signed_out: false,
+            standing: Default::default(),
         };
         if self.node(&id)?.is_some_and(|node| node.processed) {
             return Ok(());

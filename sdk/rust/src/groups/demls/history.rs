@@ -1,6 +1,10 @@
 //! Messages in the history: each once, however often it was sent, and in the place that the log gives it.
 
-use group_log::{ClientId, Content, EntryId, StateId, flags, merge::AuthorDevice, person::person_of};
+use group_log::{
+    ClientId, Content, EntryId, StateId, flags,
+    merge::{AuthorDevice, Standing},
+    person::person_of,
+};
 
 use super::{process::Made, work::BranchWork};
 use crate::{
@@ -29,6 +33,8 @@ pub(super) struct Recorded {
     /// 0 if that is not known.
     pub(super) accepted_ms: u64,
     pub(super) author_device: AuthorDevice,
+    /// By the gateway's roster.
+    pub(super) standing: Standing,
 }
 
 impl Made<'_> {
@@ -118,7 +124,7 @@ impl BranchWork<'_> {
         let (seq, epoch) = (self.fork.next_message, made.epoch);
         self.fork.next_message += 1;
         self.is_reordered |= history::next(self.db, &self.group, (rank, seq))?.is_some();
-        let refusal = self.refusal(made)?;
+        let refusal = self.refusal(made, header.kind)?;
         if let Some((item, refusal)) = item.zip(refusal.as_ref()) {
             let mut failed = OutboxItem::new(item, OutboxKind::Message, body.clone());
             failed.special = Special::of(flags.has(flags::Flags::CONTENT), flags.has(flags::Flags::QUIET));
@@ -180,12 +186,12 @@ impl BranchWork<'_> {
         // The first copy in the log decides whether the message counts.
         if let Some((_, number)) = stored.filter(|(old, _)| *old == rank || *old >= self.recorded_rank(made))
         {
-            let refusal = self.refusal(made)?;
+            let kind = messages::kind(self.db, &self.group, number)?;
+            let refusal = self.refusal(made, kind)?;
             if let Some(refusal) = &refusal {
                 let own = messages::own_at(self.db, &self.group, (rank, number))?;
                 self.note_failed(own, refusal);
             }
-            let kind = messages::kind(self.db, &self.group, number)?;
             if kind == Kind::Deletion && refusal.is_none() {
                 self.judge_deletion(made, (rank, number))?;
             }
@@ -223,9 +229,15 @@ impl BranchWork<'_> {
     }
 
     /// Why a message that the log has placed does not count, although its author may still have a leaf.
-    fn refusal(&self, made: &Made<'_>) -> Result<Option<Unsent>, Error> {
+    fn refusal(&self, made: &Made<'_>, kind: Kind) -> Result<Option<Unsent>, Error> {
         let author = made.author.filter(|_| !matches!(made.place, Place::Branch { .. }));
-        if author.is_some_and(|author| self.is_banned(author.as_bytes())) {
+        let is_out = match made.standing {
+            Standing::Unknown => author.is_some_and(|author| self.is_banned(author.as_bytes())),
+            Standing::Permitted => false,
+            Standing::Lapsed => !kind.is_item() && self.listed(made)?.is_none(),
+            Standing::Banned => true,
+        };
+        if is_out {
             return Ok(Some(Unsent::NotMember));
         }
         Ok(self.lacks_recipient(made)?.then_some(Unsent::NoRecipient))

@@ -111,7 +111,6 @@ pub(crate) fn join_welcome<'a>(
     // This keeps the undecided handshakes. One of them may remove this client again.
     if restarts_roster {
         work.restart_roster(at.seq, tree_of(joined.mls()));
-        work.void_posts_of_banned(&state)?;
     }
     if work.record.status != Status::Waiting || work.record.seq == invitation.seq || provisional {
         work.record.status = Status::Active;

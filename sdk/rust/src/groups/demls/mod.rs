@@ -25,6 +25,7 @@ mod roster;
 mod send;
 mod signatures;
 mod skipped;
+mod standing;
 mod statement;
 #[cfg(test)]
 mod tests;

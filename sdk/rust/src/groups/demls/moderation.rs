@@ -9,7 +9,11 @@ use super::{process::Made, work::BranchWork};
 use crate::{
     error::Error,
     model::{Place, timeline::Unsent},
-    store::{Rank, backlogs, deletions, messages},
+    store::{
+        Rank,
+        backlogs::{self, Kept},
+        deletions, messages,
+    },
 };
 
 impl BranchWork<'_> {
@@ -54,6 +58,6 @@ impl BranchWork<'_> {
         let sender = sender.as_bytes();
         Ok(((is_in_roster || made.has_signed_out) && self.is_of_admin(sender))
             || self.listed(made)? == Some(true)
-            || backlogs::has_deletion(self.db, &self.group, sender, &made.id)?)
+            || backlogs::has(self.db, &self.group, Kept::Deletions, sender, &made.id)?)
     }
 }

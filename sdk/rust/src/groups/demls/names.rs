@@ -3,31 +3,24 @@
 //! Invariant: the verdict depends only on the log up to the name. Members have read different undecided changes, and would disagree.
 
 use group_log::{
-    ClientId,
-    merge::{Act, AuthorDevice, Person, Replica},
+    ClientId, StateId,
+    merge::{AuthorDevice, Replica, Standing},
     roles::Roles,
 };
 
-use super::{history::Recorded, process::Made, work::BranchWork};
+use super::{history::Recorded, process::Made, standing::permits_name, work::BranchWork};
 use crate::{
     error::Error,
     groups::common::{
         name::{Judgement, may_name},
         roles,
     },
-    model::{Place, Roster, SharedName, backlog::Backlogs, timeline::Kind},
-    store::{Notice, backlogs},
+    model::{Place, Roster, SharedName, timeline::Kind},
+    store::{
+        Notice,
+        backlogs::{self, Kept},
+    },
 };
-
-fn permits_name(roster: &Replica, sender: &[u8]) -> bool {
-    ClientId::new(sender.to_vec()).is_ok_and(|client| roster.includes(&client))
-        && may_name(roster.roster().roles(), sender)
-}
-
-fn permits_owner(roster: &Replica, sender: &[u8]) -> bool {
-    Person::named(sender).is_some_and(|person| roster.holds(&Act::Invite(person)))
-        && may_name(roster.roster().roles(), sender)
-}
 
 impl BranchWork<'_> {
     /// Reads another member's name. `roles` are those of the state that it was given in.
@@ -70,41 +63,11 @@ impl BranchWork<'_> {
         Ok(self.outlook()?.is_some_and(|outlook| permits_name(&outlook, me.as_bytes())))
     }
 
-    /// Folds the handshake `message` at entry `seq`. If that takes the permission to rename from a device, the names that it
-    /// [lists](super::backlog) for that device still count: its author had read them. So do the deletions of a former admin.
-    pub(super) fn keeping_listed(
-        &mut self,
-        seq: u64,
-        message: &[u8],
-        fold: impl FnOnce(&mut Self) -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        // The name of a device that has signed out depends on its owner's permission.
-        let permissions = |work: &Self, sender: &[u8]| {
-            work.decided_roster()
-                .map_or([false; 2], |log| [permits_name(log, sender), permits_owner(log, sender)])
-        };
-        let lists = Backlogs::of(message);
-        let before: Vec<_> =
-            lists.iter().map(|(sender, ids)| (permissions(self, sender), sender, ids)).collect();
-        let of_admins: Vec<_> = lists.iter().filter(|(sender, _)| self.is_of_admin(sender)).collect();
-        fold(self)?;
-        for (sender, ids) in of_admins.into_iter().filter(|(sender, _)| !self.is_of_admin(sender)) {
-            backlogs::add_deletions(self.db, &self.group, seq, sender, ids)?;
-        }
-        let is_taken = |had: [bool; 2], sender| {
-            had.into_iter().zip(permissions(self, sender)).any(|(had, has)| had && !has)
-        };
-        for (.., ids) in before.into_iter().filter(|(had, sender, _)| is_taken(*had, sender)) {
-            backlogs::add_names(self.db, &self.group, seq, ids)?;
-        }
-        Ok(())
-    }
-
     /// Whether a name counts although its sender has lost the permission: that change has listed it, or the device has only signed out.
     fn outlasts_permission(&self, made: &Made<'_>, sender: &[u8]) -> Result<bool, Error> {
         let Some(log) = self.decided_roster().filter(|_| !self.is_banned(sender)) else { return Ok(false) };
         Ok((made.has_signed_out && may_name(log.roster().roles(), sender))
-            || backlogs::has_name(self.db, &self.group, &made.id)?)
+            || backlogs::has(self.db, &self.group, Kept::Names, sender, &made.id)?)
     }
 
     /// The log has recorded an entry that may hold a provisional name. `before` was shown until the log's entry was read.
@@ -121,7 +84,9 @@ impl BranchWork<'_> {
             return Ok(());
         };
         let sender = if sender.0.is_empty() { me.as_bytes() } else { &sender.0 };
-        let head = self.record.state_id();
+        let (head, is_own) = (self.record.state_id(), sender == me.as_bytes());
+        let may_count = recorded.author_device != AuthorDevice::Retired && made.standing != Standing::Banned;
+        let is_lapsed = made.standing == Standing::Lapsed;
         let judgement = match self.roster(Some(head))? {
             Some(members) => {
                 let roles = self.look_at(&head, roles::of)?;
@@ -131,42 +96,42 @@ impl BranchWork<'_> {
                     ahead.iter().chain([&members]).any(|of| of.since(&readers).next().is_some())
                 };
                 let is_permitted = self.may_name_at_head(sender, &members, roles.as_ref());
-                // The only members who can read a late name may be those whose role awaits its repair.
-                let may_retell = self.may_name_at_head(me.as_bytes(), &members, roles.as_ref())
-                    || (recorded.is_late && self.awaits_right_to_name(me)?);
-                // Not all members can read a late name, so it counts only through somebody who may resend it.
-                let reaches_all = may_retell || !recorded.is_late;
                 let has_right =
                     is_permitted || self.decided_roster().is_some_and(|log| permits_name(log, sender));
                 Judgement {
-                    holds: recorded.author_device != AuthorDevice::Retired
-                        && ((has_right && !self.is_void(made, Kind::Edit)?)
-                            || (reaches_all && self.outlasts_permission(made, sender)?)),
+                    holds: may_count
+                        && ((has_right && !is_lapsed && !self.is_void(made, Kind::Edit)?)
+                            || self.outlasts_permission(made, sender)?),
                     // A member who has joined since the name's branch began can go only by the head. So can an author who was out.
-                    is_missed: recorded.is_late
-                        || self.was_removed_since(sender, &made.parent)?
+                    is_missed: self.was_removed_since(sender, &made.parent)?
                         || !is_permitted
                         || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
-                    may_retell,
+                    // The only members who can read a late name may be those whose role awaits its repair.
+                    may_retell: self.may_name_at_head(me.as_bytes(), &members, roles.as_ref())
+                        || (recorded.is_late && self.awaits_right_to_name(me)?),
                 }
             }
-            // This client is a member only on a branch. It cannot judge the name, so it must not make it valid by telling it again.
-            None if sender != me.as_bytes() => {
-                if Some(&name) >= self.record.name.as_ref() {
-                    self.record.name = Some(name.unverified());
-                }
-                self.notify_name(before, sender);
-                return Ok(());
-            }
-            None => Judgement { holds: true, is_missed: false, may_retell: false },
+            // This client is a member only on a branch.
+            None => Judgement { holds: may_count && !is_lapsed, is_missed: false, may_retell: is_own },
         };
-        // A member that has joined since lacks the lists, so its rejection must not displace the name for the others.
-        if judgement.holds
-            || self.line(&made.parent).any(|at| self.is_in_log(&at) && self.states.contains(&at))
-        {
+        let is_in_log = |at: StateId| self.is_in_log(&at) && self.states.contains(&at);
+        if !judgement.holds {
+            // A member that has joined since may lack a list, so its rejection must not displace the name for the others.
+            if self.line(&made.parent).any(is_in_log) {
+                self.decide_name(name, sender, &judgement);
+            }
+        } else if recorded.is_late {
+            // Not all members can read it, so only a new copy can make it valid.
+            if judgement.may_retell {
+                self.repeat_name(&name);
+            }
+        } else if is_own || self.follows_roster() {
             self.decide_name(name, sender, &judgement);
+        } else if Some(&name) >= self.record.name.as_ref() {
+            // The gateway's word must not make it valid for others, through this client's next telling.
+            self.record.name = Some(name.unverified());
         }
-        if judgement.holds {
+        if judgement.holds && (judgement.may_retell || !recorded.is_late) {
             self.notify_name(before, sender);
         } else if let Some(name) = self.changed_name(before) {
             self.notify(Notice::NameReverted { by: sender.to_vec(), name });

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use group_log::person::person_of;
-use group_log::{ClientId, Content, EntryId, StateId, flags::Flags, roles::Role};
+use group_log::{ClientId, Content, EntryId, StateId, flags::Flags, merge::Standing, roles::Role};
 use openmls::prelude::{LeafNodeIndex, MlsGroup, Sender};
 
 use super::{roster::tree_of, send, work::BranchWork};
@@ -31,6 +31,8 @@ pub(super) struct Made<'e> {
     pub(super) index: Option<usize>,
     /// The log places it behind its sender's sign-out, and nobody has removed that person.
     pub(super) has_signed_out: bool,
+    /// For a message that a mark lists.
+    pub(super) standing: Standing,
 }
 
 /// What became of a commit.

@@ -93,6 +93,7 @@ pub(crate) fn answered(
         place,
         index: None,
         has_signed_out: false,
+        standing: Default::default(),
     };
     let before = work.shown_name();
     if is_queued {

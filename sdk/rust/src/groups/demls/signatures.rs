@@ -1,6 +1,7 @@
 //! What a member has signed about a handshake whose state this client does not hold: its statement, and a commit's GroupInfo.
 //!
-//! A key is trusted if its device has a leaf in the log or in this client's state, had one recently, or awaits one. A commit's GroupInfo names the keys of the devices that it adds, so
+//! A key is trusted if its device has a leaf in the log, in this client's state or in a lost Welcome for this client, had one recently,
+//! or awaits one. A commit's GroupInfo names the keys of the devices that it adds, so
 //! trust follows a branch from one commit to the next, even after its states are deleted.
 
 use std::collections::BTreeSet;
@@ -24,6 +25,9 @@ use crate::{
     model::MemberKey,
     store::{Addition, changes},
 };
+
+/// Each costs the opening of a state, for every handshake of an unknown author.
+const MAX_TRUSTED_WELCOMES: usize = 4;
 
 fn group_info_of(entry: &BranchEntry) -> Option<VerifiableGroupInfo> {
     let Content::Commit(commit) = &entry.content else { return None };
@@ -80,6 +84,15 @@ impl BranchWork<'_> {
             keys.extend(
                 group_info.iter().flat_map(leaves).chain(added).find(is_awaited).map(|(_, key)| key.to_vec()),
             );
+        }
+        // A device that has joined the log since knows the earlier members only from the lost branches that have invited it.
+        if keys.is_empty() {
+            let is_lost_welcome =
+                |state: &StateId| self.states.parent(state).is_none() && self.is_dead(state);
+            for state in self.states.ids().filter(is_lost_welcome).take(MAX_TRUSTED_WELCOMES) {
+                let seats = self.look_at(&state, |mls| seats(mls, author.as_bytes()))?;
+                keys.extend(seats.into_iter().map(|seat| seat.signature_key));
+            }
         }
         Ok(keys.iter().find(|key| has_signed(key, scheme)).map(|key| device(key)))
     }

@@ -4,6 +4,7 @@ use group_log::{
     Content, EntryId,
     fork::{BranchEntry, Item, Mark},
     hash::entry_id,
+    merge::Standing,
 };
 
 use super::{Followed, history::Recorded, process::Made, work::BranchWork};
@@ -17,24 +18,21 @@ impl BranchWork<'_> {
     /// Gives the messages that this client has read on a branch their positions, as far as the entry records them. Nothing else changes,
     /// so the client can still apply the entry if the resync fails.
     pub(crate) fn place_skipped(&mut self, followed: &Followed) -> Result<(), Error> {
-        let entry = &followed.entry;
-        let (seq, is_late) = (entry.seq, matches!(entry.item, Item::Mark(Mark::Late { .. })));
-        let recorded = |index| Recorded {
-            is_late,
-            accepted_ms: followed.accepted_ms,
-            author_device: followed.author_device(index),
-        };
+        let (entry, seq) = (&followed.entry, followed.entry.seq);
         match &entry.item {
             Item::Content(Content::Commit(commit)) => {
                 self.reserve_positions(seq, &predecessors::of(&commit.message))
             }
-            Item::Content(content @ Content::Application { .. }) => {
-                self.place(entry_id(&entry.state_id, content), Place::Canonical { seq }, None, recorded(0))
-            }
+            Item::Content(content @ Content::Application { .. }) => self.place(
+                entry_id(&entry.state_id, content),
+                Place::Canonical { seq },
+                None,
+                followed.recorded(0),
+            ),
             Item::Mark(Mark::Side { ids, .. } | Mark::Late { ids }) => {
                 self.reserve_positions_of_mark(entry, ids)?;
                 ids.iter().enumerate().try_for_each(|(index, id)| {
-                    self.place(*id, Place::Side { entry: *id, seq }, Some(index), recorded(index))
+                    self.place(*id, Place::Side { entry: *id, seq }, Some(index), followed.recorded(index))
                 })
             }
             _ => Ok(()),
@@ -62,6 +60,12 @@ impl BranchWork<'_> {
             place,
             index,
             has_signed_out: self.has_signed_out(author, recorded),
+            // This client lacks the lists of the skipped handshakes.
+            standing: if recorded.standing == Standing::Banned {
+                Standing::Banned
+            } else {
+                Standing::Unknown
+            },
         };
         self.settle_message(&made, recorded, self.is_processed(&id)?)
     }

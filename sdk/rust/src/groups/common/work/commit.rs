@@ -42,7 +42,13 @@ impl Work<'_> {
         let mut entries = wire::pending_contents(pending, record).into_iter().map(entry);
         let Some(entry) = entries.find(|entry| self.verify(entry).is_ok()) else { return Ok(false) };
         self.apply(
-            &Followed { entry, owed_leaves: Vec::new(), author_devices: Vec::new(), accepted_ms: 0 },
+            &Followed {
+                entry,
+                owed_leaves: Vec::new(),
+                author_devices: Vec::new(),
+                standings: Vec::new(),
+                accepted_ms: 0,
+            },
             me,
         )
         .map(|()| true)
