@@ -19,6 +19,7 @@ use crate::{
     store::{
         Notice,
         backlogs::{self, Kept},
+        changes,
     },
 };
 
@@ -63,6 +64,17 @@ impl BranchWork<'_> {
         Ok(self.outlook()?.is_some_and(|outlook| permits_name(&outlook, me.as_bytes())))
     }
 
+    /// Whether the log has removed one of these members after `state`.
+    fn has_any_returned_since(&self, state: &StateId, members: &Roster) -> Result<bool, Error> {
+        let ids = members.ids();
+        for member in changes::departed(self.db, &self.group)?.iter().filter(|of| ids.contains(&of[..])) {
+            if self.was_removed_since(member, state)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Whether a name counts although its sender has lost the permission: that change has listed it, or the device has only signed out.
     fn outlasts_permission(&self, made: &Made<'_>, sender: &[u8]) -> Result<bool, Error> {
         let Some(log) = self.decided_roster().filter(|_| !self.is_banned(sender)) else { return Ok(false) };
@@ -102,8 +114,8 @@ impl BranchWork<'_> {
                     holds: may_count
                         && ((has_right && !is_lapsed && !self.is_void(made, Kind::Edit)?)
                             || self.outlasts_permission(made, sender)?),
-                    // A member who has joined since the name's branch began can go only by the head. So can an author who was out.
-                    is_missed: self.was_removed_since(sender, &made.parent)?
+                    // A member who has joined since the name's branch began can go only by the head. So can one who was out in between.
+                    is_missed: self.has_any_returned_since(&made.parent, &members)?
                         || !is_permitted
                         || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
                     // The only members who can read a late name may be those whose role awaits its repair.
