@@ -160,7 +160,7 @@ impl Group {
             facts.removals = removals.as_ref().map(convert::removals_out).map(Box::new);
         }
         if let Some(directory) = directory
-            && let Ok(delta) = directory.decide(Reach::Ask, &state, &Event::Handshake(handshake)).await?
+            && let Ok(delta) = directory.decide(Reach::Report, &state, &Event::Handshake(handshake)).await?
         {
             let change = convert::change_out(&delta.change).map(Box::new);
             if delta.change.has_stamps {

@@ -23,6 +23,8 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
     Ask,
+    /// Asks about an entry that this gateway has accepted earlier. A block that its site has accepted since does not apply.
+    Report,
     /// In a partition, or where nothing may wait for a site's line. A site's copy answers what it can.
     Offline,
 }
@@ -60,7 +62,7 @@ impl Accounts for Known<'_> {
         if is_misleading(query.client.as_bytes()) {
             return KeyCheck::Blocked;
         }
-        if self.reach == Reach::Ask {
+        if self.reach != Reach::Offline {
             return self.answers.get(query).copied().unwrap_or(KeyCheck::NotAsked);
         }
         match self.copy.and_then(|copy| copy.check(query)) {
@@ -98,7 +100,7 @@ impl Directory {
                 Err(_) => break,
             };
             // On the heap, because few submissions ask and each would keep room for it.
-            answers.extend(Box::pin(self.ask(queries)).await?);
+            answers.extend(Box::pin(self.ask(queries, reach)).await?);
         }
         Err(GatewayError::CannotJudge("the device directory is unreachable"))
     }
@@ -121,7 +123,7 @@ impl Directory {
     /// Asks whether a key is that of the device which has this name now.
     pub(crate) async fn is_current_key(&self, client: &ClientId, key: &Bytes) -> Result<bool, GatewayError> {
         let query = KeyQuery { client: client.clone(), key: key.clone(), adder: client.clone() };
-        Ok(match Box::pin(self.ask([query].into())).await?.pop() {
+        Ok(match Box::pin(self.ask([query].into(), Reach::Ask)).await?.pop() {
             Some((_, KeyCheck::Answered { proof: Proof::Uploaded, generation })) => {
                 self.locally(|accounts| accounts.life(client, generation) == Life::Current)
             }
@@ -146,7 +148,11 @@ impl Directory {
         }
     }
 
-    async fn ask(&self, queries: BTreeSet<KeyQuery>) -> Result<Vec<(KeyQuery, KeyCheck)>, GatewayError> {
+    async fn ask(
+        &self,
+        queries: BTreeSet<KeyQuery>,
+        reach: Reach,
+    ) -> Result<Vec<(KeyQuery, KeyCheck)>, GatewayError> {
         // A verdict depends only on the account of the key's owner, so the pending changes of other people delay nothing.
         let owners = Vec::from_iter(queries.iter().map(|query| query.client.person()));
         let reported = self.until_reported(&owners).await;
@@ -154,11 +160,17 @@ impl Directory {
             reported.clone()?;
         }
         let (queries, mut checks): (Vec<_>, _) = (queries.into_iter().collect(), Vec::new());
+        let site = self.copy().filter(|_| reach == Reach::Report);
         for part in queries.chunks(KEYS_CHECKED_AT_ONCE) {
             let key = |query: &KeyQuery| SignatureKey {
                 client_id: query.client.to_bytes(),
                 key: query.key.clone(),
-                adder: query.adder.to_bytes(),
+                adder: match site {
+                    Some(site) if site.has_blocked_here(&query.client, &query.adder) => {
+                        query.client.to_bytes()
+                    }
+                    _ => query.adder.to_bytes(),
+                },
             };
             let keys = part.iter().map(key).collect();
             let verdicts = match self.paths.get().and_then(|paths| paths.detour(DIRECTORY_SHARD)) {

@@ -380,12 +380,16 @@ impl Replica {
         self.has_left(person) && value.writes.iter().all(|write| write.is_in(seen))
     }
 
-    /// Whether a person has recently proposed to leave, and is a member by an invitation on a lost branch.
-    fn has_returned_on_branch(&self, person: &Person) -> bool {
+    /// Returns whether a person is a member by an invitation on a lost branch.
+    pub fn was_invited_on_branch(&self, person: &Person) -> bool {
         let value = self.roster().value(&Register::Member(person.clone()));
         let is_lost = |entry| self.known.iter().any(|known| known.entry == entry && !known.is_canonical);
-        value.allows
-            && value.writes.iter().filter_map(|write| write.entry).any(is_lost)
+        value.allows && value.writes.iter().filter_map(|write| write.entry).any(is_lost)
+    }
+
+    /// Whether that invitation has followed a recent proposal to leave.
+    fn has_returned_on_branch(&self, person: &Person) -> bool {
+        self.was_invited_on_branch(person)
             && self.known.iter().any(|known| !known.is_commit && known.author.as_ref() == Some(person))
     }
 

@@ -19,12 +19,19 @@ pub enum Standing {
     Lapsed = 2,
     /// The author is banned, so it does not count.
     Banned = 3,
+    /// The author may send it, and is an admin.
+    Admin = 4,
 }
 
 impl Standing {
+    /// Returns whether the author may send the message.
+    pub fn is_permitted(self) -> bool {
+        matches!(self, Self::Permitted | Self::Admin)
+    }
+
     /// Returns the value with this number. An unknown number says nothing.
     pub fn from_index(index: u8) -> Self {
-        [Self::Permitted, Self::Lapsed, Self::Banned]
+        [Self::Permitted, Self::Lapsed, Self::Banned, Self::Admin]
             .into_iter()
             .find(|of| *of as u8 == index)
             .unwrap_or_default()
@@ -49,9 +56,21 @@ impl Replica {
         let has_right = !flags.has(Flags::NAME)
             || roles.is_none_or(|roles| roles.check(person.as_bytes(), Right::SetPolicy).is_ok());
         let is_in = match device {
-            AuthorDevice::RetiredAfterwards => self.has_left(&person) || self.holds(&Act::Invite(person)),
+            AuthorDevice::RetiredAfterwards => {
+                self.has_left(&person) || self.holds(&Act::Invite(person.clone()))
+            }
             _ => self.includes(author),
         };
-        if is_in && has_right { Standing::Permitted } else { Standing::Lapsed }
+        let may_stand_in =
+            self.tree.roles.as_ref().is_some_and(|of| of.role(person.as_bytes()) == Role::Admin);
+        if !(is_in && has_right) {
+            Standing::Lapsed
+        } else if self.holds(&Act::Promote(person))
+            || (may_stand_in && self.admin_devices().contains(&author.to_bytes()))
+        {
+            Standing::Admin
+        } else {
+            Standing::Permitted
+        }
     }
 }

@@ -205,7 +205,7 @@ impl Forkable {
         ask: impl Future<Output = Result<T, GatewayError>>,
     ) -> Option<Result<T, GatewayError>> {
         match self.reach() {
-            Reach::Ask => Box::pin(delivery.cluster.probe.unless_late(ask)).await,
+            Reach::Ask | Reach::Report => Box::pin(delivery.cluster.probe.unless_late(ask)).await,
             Reach::Offline => None,
         }
     }

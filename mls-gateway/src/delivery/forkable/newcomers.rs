@@ -286,7 +286,9 @@ impl Forkable {
         let reader = match roster.filter(|roster| roster.knows(&person)) {
             Some(roster) if roster.awaits(client) => {
                 let is_new = roster.tree().devices.iter().all(|device| *device.person() != person);
-                let inviter = roster.inviter_of(&person).filter(|_| is_new);
+                // The report of the invitation has looked for a block. As in a group that is never split, a later one does not undo it.
+                let is_reported = self.copy.rows.lost(client)?.is_some_and(|lost| !lost.is_withdrawn);
+                let inviter = roster.inviter_of(&person).filter(|_| is_new && !is_reported);
                 inviter
                     .and_then(|inviter| ClientId::new(inviter.as_bytes().to_vec()).ok())
                     .unwrap_or(client.clone())

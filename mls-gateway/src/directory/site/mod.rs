@@ -170,6 +170,11 @@ impl SiteDirectory {
             .is_some_and(|person| person.retired.is_voluntary(client, None).is_some())
     }
 
+    /// Whether a client's owner has blocked the adder's at this site.
+    pub(super) fn has_blocked_here(&self, client: &ClientId, adder: &ClientId) -> bool {
+        self.state.lock().person(&client.person()).is_some_and(|of| of.blocked_here.contains(&adder.person()))
+    }
+
     pub(super) fn is_usable(&self) -> bool {
         self.state.lock().is_usable
     }

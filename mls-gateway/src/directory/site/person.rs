@@ -56,6 +56,8 @@ pub(super) struct Person {
     /// What `entry` includes.
     reported: Marks,
     pub retired: Retirements,
+    /// The people who were blocked at this site. It has accepted their invitations only before that, and may report those much later.
+    pub blocked_here: BTreeSet<ClientId>,
 }
 
 /// An account with the pending changes applied.
@@ -77,6 +79,7 @@ impl Person {
             resident_until_ms: 0,
             changes: BTreeMap::new(),
             reported: Marks::new(),
+            blocked_here: BTreeSet::new(),
             retired: Retirements::default(),
         }
     }
@@ -97,6 +100,11 @@ impl Person {
             resident_until_ms: wire.resident_until_ms,
             changes: wire.changes.into_iter().map(read).collect::<Option<_>>()?,
             reported: wire.reported.into_iter().map(|mark| (mark.gateway_id, mark.at_ms)).collect(),
+            blocked_here: wire
+                .blocked_here
+                .into_iter()
+                .map(|id| ClientId::new(id).ok())
+                .collect::<Option<_>>()?,
             retired: Retirements::default(),
         };
         let is_own = |entry: &DirectoryEntry| {
@@ -130,12 +138,15 @@ impl Person {
             changes: changes.collect(),
             reported: reported.collect(),
             retired: self.retired.records(),
+            blocked_here: self.blocked_here.iter().map(ClientId::to_bytes).collect(),
         }
     }
 
     /// Gateways that could not reach each other have each filled their own room.
     fn is_within_bounds(&self) -> bool {
-        self.changes.len() <= 4 * PENDING_CHANGES_MAX && self.reported.len() <= RELAY_PEERS_MAX + 1
+        self.changes.len() <= 4 * PENDING_CHANGES_MAX
+            && self.reported.len() <= RELAY_PEERS_MAX + 1
+            && self.blocked_here.len() <= account::MAX_BLOCKED
     }
 
     /// Whether anything is known about its account.
@@ -225,14 +236,27 @@ impl Person {
             {
                 return Err(Refusal::NeedsCluster);
             }
-            Request::Block { person, is_blocked } => changes.push(Change::Block(OfflineBlock {
-                known_block_ms: view.account.block_time(&person),
-                person: person.to_bytes(),
-                is_blocked,
-            })),
+            Request::Block { person, is_blocked } => {
+                let known_block_ms = view.account.block_time(&person);
+                changes.push(Change::Block(OfflineBlock {
+                    known_block_ms,
+                    person: person.to_bytes(),
+                    is_blocked,
+                }));
+                self.blocked_here.extend((is_blocked && !view.blocks(&self.id, &person)).then_some(person));
+            }
             Request::Upload(upload) => changes.push(Change::Upload(self.merged_upload(&view, upload)?)),
         }
-        changes.into_iter().try_for_each(|change| self.push((gateway, now_ms), by, change))
+        changes.into_iter().try_for_each(|change| self.push((gateway, now_ms), by, change))?;
+        self.forget_lifted_blocks();
+        Ok(())
+    }
+
+    fn forget_lifted_blocks(&mut self) {
+        if !self.blocked_here.is_empty() {
+            let view = self.view();
+            self.blocked_here.retain(|other| view.blocks(&self.id, other));
+        }
     }
 
     fn push(
@@ -326,6 +350,8 @@ impl Person {
         // The newer entry includes whatever the older one does.
         self.mark_reported(&other.reported);
         self.compact();
+        self.blocked_here.append(&mut other.blocked_here);
+        self.forget_lifted_blocks();
         self.is_within_bounds().then_some(self)
     }
 }

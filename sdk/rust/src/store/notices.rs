@@ -151,7 +151,11 @@ impl fmt::Display for Notice {
                 write!(f, "the group name is now {name:?} (received from {})", text::name(by))
             }
             Notice::NameReverted { by, name } => {
-                write!(f, "{} no longer has permission to rename the group, so it ", text::name(by))?;
+                write!(
+                    f,
+                    "the name that {} has given the group during a partition does not count, so it ",
+                    text::name(by)
+                )?;
                 match name {
                     Some(name) => write!(f, "is called {name:?} again"),
                     None => f.write_str("is unnamed again"),

@@ -369,9 +369,9 @@ impl Ledger {
         self.among(by).any(|(_, other)| other.value(register).is_some() && has(other.knew.maybe, index))
     }
 
-    /// The other decisions of `scope` that can come before this one.
+    /// The other decisions of `scope` that can come before this one. A call without an answer can take effect at another gateway.
     fn not_after(&self, index: usize, scope: Set) -> Set {
-        let later = self.among(scope).filter(|(_, other)| has(other.knew.sure, index));
+        let later = self.among(scope & !self.unanswered).filter(|(_, other)| has(other.knew.sure, index));
         later.fold(scope & !bit(index), |others, (later, _)| others & !bit(later))
     }
 

@@ -402,3 +402,77 @@ fn a_late_name_that_nobody_can_send_again_holds_for_nobody() {
         );
     });
 }
+
+#[test]
+fn the_deletion_of_an_invitee_who_was_an_admin_on_a_lost_branch_counts_on_her_own_device() {
+    simulate_with_a_site(async |service| {
+        let (story, groups) = with_an_invitee_aboard(service).await;
+        groups[DEE].set_role("fay", Role::Admin).await.unwrap();
+        let post = say(&groups[BOB], "abuse").await;
+        story.finish(&[SPARE]).await;
+        groups[SPARE].delete_message(&post).await.unwrap();
+        groups[SPARE].flush().await.unwrap();
+        story.finish(&[DEE]).await;
+        groups[DEE].set_role("fay", Role::Member).await.unwrap();
+        story.reconnect().await;
+        story.finish(&[ANN, DEE, SPARE, ANN, SPARE]).await;
+        assert!([ANN, DEE, SPARE].iter().all(|of| !shows(&groups[*of], "abuse")));
+    });
+}
+
+/// Behind other messages the handover is reported first, and the new admin sends the name again.
+#[test]
+fn a_late_name_holds_or_is_reported_if_its_author_has_handed_over_the_role() {
+    for is_overtaken in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (story, groups, _) = begin(service).await;
+            if is_overtaken {
+                send_ballast(&groups[BOB]).await;
+            }
+            groups[DEE].rename("aboard").await.unwrap();
+            groups[DEE].set_role("bob", Role::Admin).await.unwrap();
+            groups[DEE].set_role("dee", Role::Member).await.unwrap();
+            story.finish(&[BOB]).await;
+            groups[ANN].update().await.unwrap();
+            service.evict(SITES - 1).await;
+            service.stable(&story.id).await;
+            story.finish(&[ANN]).await;
+            story.reconnect().await;
+            story.run(DEE).await;
+            heal(service, &story.id, &story.members).await;
+            let names = [ANN, BOB, DEE].map(|of| groups[of].state().unwrap().name);
+            assert!(names.iter().all(|name| *name == names[0]), "{names:?}");
+            let reverted = Notice::NameReverted { by: b"dee".into(), name: None };
+            let is_told = story.members[DEE].notices(&story.id).unwrap().contains(&reverted);
+            assert!(names[0].is_some() || (is_told && !is_overtaken), "{is_overtaken}, {is_told}");
+        });
+    }
+}
+
+#[test]
+fn blocking_the_inviter_at_the_site_does_not_undo_the_invitation() {
+    for branch_loses in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (mut story, groups, _) = begin(service).await;
+            story.reconnect().await;
+            story.members.push(service.open("fay", DEE, impatient()));
+            story.members[SPARE].publish_key_packages().await.unwrap();
+            sleep(Duration::from_secs(10)).await;
+            story.cut().await;
+            groups[DEE].invite(&["fay"]).await.unwrap();
+            story.finish(&[SPARE]).await;
+            story.members[SPARE].transport.faults().has_accounts = true;
+            story.members[SPARE].block(story.members[DEE].id()).await.unwrap();
+            if branch_loses {
+                groups[ANN].update().await.unwrap();
+            }
+            story.reconnect().await;
+            story.run(ANN).await;
+            story.finish(&[DEE, SPARE]).await;
+            say(&groups[ANN], "ashore").await;
+            story.run(SPARE).await;
+            let fay = &handles(&story.members, &story.id)[SPARE];
+            assert!(shows(fay, "ashore"), "{branch_loses}: {:?}", fay.state());
+        });
+    }
+}

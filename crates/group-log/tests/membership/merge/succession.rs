@@ -240,9 +240,9 @@ fn a_demoted_admin_cannot_name_an_heir_by_claiming_that_the_other_admin_is_gone(
 
 #[test]
 fn the_standing_of_an_author_follows_the_roster_before_any_repair() {
-    use Standing::{Banned, Lapsed, Permitted, Unknown};
+    use Standing::{Admin, Banned, Lapsed, Permitted, Unknown};
     let changes = [
-        (Act::Promote(person("dee")), [Permitted, Permitted]),
+        (Act::Promote(person("dee")), [Admin, Admin]),
         (Act::Withhold(Right::SetPolicy), [Permitted, Lapsed]),
         (Act::Remove(person("dee")), [Lapsed, Lapsed]),
         (Act::Ban(person("dee")), [Banned, Banned]),

@@ -9,7 +9,7 @@ use group_log::{
     ClientId, Content, EntryId, StateId,
     flags::Flags,
     fork::BranchEntry,
-    merge::{Act, Person, Standing},
+    merge::{Act, Person},
     person::person_of,
     roles::{Role, Roles},
 };
@@ -129,8 +129,8 @@ impl BranchWork<'_> {
         let is_added = |of: &Addition| {
             of.invitee.member == author.as_bytes() && self.descends(&made.parent, &StateId(of.commit))
         };
-        let is_in = made.standing == Standing::Permitted
-            || self.decided_roster().is_some_and(|log| log.includes(author));
+        let is_in =
+            made.standing.is_permitted() || self.decided_roster().is_some_and(|log| log.includes(author));
         Ok(is_in
             && (self.fork.additions.iter().any(is_added)
                 || backlogs::lost_commit(self.db, &self.group, author.as_bytes())?.is_some()))
@@ -201,7 +201,7 @@ impl BranchWork<'_> {
         Ok(())
     }
 
-    fn roles_in(&self, state: &StateId) -> Result<Option<Roles>, Error> {
+    pub(super) fn roles_in(&self, state: &StateId) -> Result<Option<Roles>, Error> {
         Ok(self.look_if_held(state, roles::of)?.flatten())
     }
 
@@ -319,7 +319,7 @@ impl BranchWork<'_> {
     }
 }
 
-fn has_role(roles: Option<&Roles>, member: &[u8], role: Role) -> bool {
+pub(super) fn has_role(roles: Option<&Roles>, member: &[u8], role: Role) -> bool {
     roles.is_some_and(|roles| roles.role(member) == role)
 }
 

@@ -95,7 +95,7 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
     if work.fork.current() != stood_in {
         advance_to_end(work)?;
     }
-    Ok(())
+    work.settle_late_names(me)
 }
 
 /// The parent of a state of which it is not known where it comes from, and of that of a create.

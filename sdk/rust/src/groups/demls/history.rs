@@ -233,7 +233,7 @@ impl BranchWork<'_> {
         let author = made.author.filter(|_| !matches!(made.place, Place::Branch { .. }));
         let is_out = match made.standing {
             Standing::Unknown => author.is_some_and(|author| self.is_banned(author.as_bytes())),
-            Standing::Permitted => false,
+            Standing::Permitted | Standing::Admin => false,
             Standing::Lapsed => !kind.is_item() && self.listed(made)?.is_none(),
             Standing::Banned => true,
         };

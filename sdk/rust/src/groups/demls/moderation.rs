@@ -3,9 +3,12 @@
 //! Invariant: the roster decides, and not the MLS state, which may await its repair. A deletion that the log places behind its sender's
 //! demotion or removal counts only if that has [listed](super::backlog) it.
 
-use group_log::merge::{Act, Person};
+use group_log::{
+    merge::{Act, Person, Standing},
+    roles::Role,
+};
 
-use super::{process::Made, work::BranchWork};
+use super::{backlog::has_role, process::Made, work::BranchWork};
 use crate::{
     error::Error,
     model::{Place, timeline::Unsent},
@@ -39,7 +42,9 @@ impl BranchWork<'_> {
         }
         if let Some(author) = made.author
             && deletions::needs_own_role(self.db, &self.group, number)?
-            && self.admins_of_roster().is_some_and(|admins| admins.iter().all(|id| id != author.as_bytes()))
+            && self.admins_of_roster().map_or(made.standing == Standing::Permitted, |admins| {
+                admins.iter().all(|id| id != author.as_bytes())
+            })
         {
             let why = "the deletion does not count, because its author was no admin when the log recorded it: ask an admin to delete the message";
             let own = messages::own_at(self.db, &self.group, (rank, number))?;
@@ -50,13 +55,21 @@ impl BranchWork<'_> {
 
     /// Whether a deletion is an admin's although the admins after its entry may lack its sender.
     fn outlasts_role(&self, made: &Made<'_>) -> Result<bool, Error> {
-        let Some(sender) = made.author.filter(|of| !self.is_banned(of.as_bytes())) else { return Ok(false) };
-        // A later handshake in the same mark may take the role away. A member on a branch only goes by the state in which it enters the log.
-        let is_in_roster = matches!(made.place, Place::Side { .. })
-            && self.follows_roster()
-            && self.decided_roster().is_some_and(|log| log.includes(sender));
-        let sender = sender.as_bytes();
-        Ok(((is_in_roster || made.has_signed_out) && self.is_of_admin(sender))
+        let Some(sender) = made.author.map(|of| of.as_bytes()) else { return Ok(false) };
+        // A later handshake in the same mark may take the role away.
+        let is_admin = match made.standing {
+            Standing::Admin => {
+                self.is_of_admin(sender)
+                    || has_role(self.roles_in(&made.parent)?.as_ref(), sender, Role::Admin)
+            }
+            Standing::Unknown => {
+                let is_in_roster = matches!(made.place, Place::Side { .. })
+                    && self.admins_of_roster().is_some_and(|admins| admins.iter().any(|id| id == sender));
+                is_in_roster || (made.has_signed_out && self.is_of_admin(sender))
+            }
+            _ => false,
+        };
+        Ok(is_admin
             || self.listed(made)? == Some(true)
             || backlogs::has(self.db, &self.group, Kept::Deletions, sender, &made.id)?)
     }

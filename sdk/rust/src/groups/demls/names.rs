@@ -3,7 +3,7 @@
 //! Invariant: the verdict depends only on the log up to the name. Members have read different undecided changes, and would disagree.
 
 use group_log::{
-    ClientId, StateId,
+    ClientId, EntryId, StateId,
     merge::{AuthorDevice, Replica, Standing},
     roles::Roles,
 };
@@ -15,10 +15,11 @@ use crate::{
         name::{Judgement, may_name},
         roles,
     },
-    model::{Place, Roster, SharedName, timeline::Kind},
+    model::{Place, ProvisionalName, Roster, SharedName, timeline::Kind},
     store::{
         Notice,
         backlogs::{self, Kept},
+        branch_entries::KnownEntry,
         changes,
     },
 };
@@ -118,13 +119,11 @@ impl BranchWork<'_> {
                     is_missed: self.has_any_returned_since(&made.parent, &members)?
                         || !is_permitted
                         || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
-                    // The only members who can read a late name may be those whose role awaits its repair.
-                    may_retell: self.may_name_at_head(me.as_bytes(), &members, roles.as_ref())
-                        || (recorded.is_late && self.awaits_right_to_name(me)?),
+                    may_retell: self.may_name_at_head(me.as_bytes(), &members, roles.as_ref()),
                 }
             }
             // This client is a member only on a branch.
-            None => Judgement { holds: may_count && !is_lapsed, is_missed: false, may_retell: is_own },
+            None => Judgement { holds: may_count && !is_lapsed, is_missed: false, may_retell: false },
         };
         let is_in_log = |at: StateId| self.is_in_log(&at) && self.states.contains(&at);
         if !judgement.holds {
@@ -133,21 +132,47 @@ impl BranchWork<'_> {
                 self.decide_name(name, sender, &judgement);
             }
         } else if recorded.is_late {
-            // Not all members can read it, so only a new copy can make it valid.
-            if judgement.may_retell {
-                self.repeat_name(&name);
-            }
+            self.keep_provisional_name(made.id, if is_own { &[] } else { sender }, name);
         } else if is_own || self.follows_roster() {
             self.decide_name(name, sender, &judgement);
         } else if Some(&name) >= self.record.name.as_ref() {
             // The gateway's word must not make it valid for others, through this client's next telling.
             self.record.name = Some(name.unverified());
         }
-        if judgement.holds && (judgement.may_retell || !recorded.is_late) {
+        if judgement.holds {
             self.notify_name(before, sender);
-        } else if let Some(name) = self.changed_name(before) {
-            self.notify(Notice::NameReverted { by: sender.to_vec(), name });
+        } else {
+            self.notify_reverted(before, sender);
         }
         Ok(())
+    }
+
+    /// Not all members can read a late name, so only a new copy can make it valid. It stays provisional while this client's permission to
+    /// send one awaits its repair.
+    pub(super) fn settle_late_names(&mut self, me: &ClientId) -> Result<(), Error> {
+        for ProvisionalName { entry, sender, name } in self.record.provisional_names.clone() {
+            let is_recorded = |node: KnownEntry| node.verdict.is_some_and(|of| of.seq <= self.record.seq);
+            if !self.node(&EntryId(entry))?.is_none_or(is_recorded) {
+                continue;
+            }
+            let (before, is_own) = (self.shown_name(), sender.0.is_empty());
+            if (is_own || self.follows_roster()) && self.awaits_right_to_name(me)? {
+                let roles = self.fork.current().map(|current| self.roles_in(&current)).transpose()?;
+                if !roles.is_some_and(|roles| may_name(roles.as_ref(), me.as_bytes())) {
+                    continue;
+                }
+                self.repeat_name(&name);
+            }
+            self.take_provisional_name(&EntryId(entry));
+            self.notify_reverted(before, if is_own { me.as_bytes() } else { &sender.0 });
+        }
+        Ok(())
+    }
+
+    /// A member on a branch only is told the valid name when it enters the log.
+    pub(super) fn notify_reverted(&mut self, before: Option<SharedName>, by: &[u8]) {
+        if let Some(name) = self.changed_name(before).filter(|name| name.is_some() || self.follows_roster()) {
+            self.notify(Notice::NameReverted { by: by.to_vec(), name });
+        }
     }
 }

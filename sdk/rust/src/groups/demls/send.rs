@@ -41,6 +41,7 @@ pub(crate) fn encrypt(
 
 /// The outbox item `id` is an entry of the log or of a branch.
 pub(super) fn sent(work: &mut BranchWork<'_>, id: u64, made: &Made<'_>, me: &ClientId) -> Result<(), Error> {
+    let before = work.shown_name();
     let Some(item) = work.take_item(id) else { return Ok(()) };
     if item.is_message() {
         work.fork.note_sent(made.parent, made.id);
@@ -53,6 +54,7 @@ pub(super) fn sent(work: &mut BranchWork<'_>, id: u64, made: &Made<'_>, me: &Cli
         if !is_held || may_name(work.look_at(&made.parent, roles::of)?.as_ref(), me.as_bytes()) {
             work.keep_provisional_name(made.id, &[], name);
         }
+        work.notify_reverted(before, me.as_bytes());
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The standing of a lost message's author. This client's roster judges it, unless that has begun after the message's branch or cannot
 //! follow the log. The gateway's verdict then takes its place, so that all members agree.
 //!
-//! That verdict only decides whether an authentic message counts. It makes nobody a member or an admin.
+//! That verdict only decides whether an authentic message counts. It cannot make somebody an admin whom the members have not made one.
 
 use group_log::{
     ClientId, Content, EntryId, StateId,

@@ -294,7 +294,9 @@ impl BranchWork<'_> {
         let unjudged: BTreeSet<_> = unjudged.filter_map(|row| invitee(&row.action)).collect();
         let is_out = |person: Person| {
             !present.contains(&person)
-                && (unjudged.contains(&person) || log.inviter_of(&person) == Some(&Person::of(me)))
+                && (unjudged.contains(&person)
+                    || (log.was_invited_on_branch(&person)
+                        && log.inviter_of(&person) == Some(&Person::of(me))))
         };
         let out: Vec<_> = gone.iter().filter(|id| Person::named(&id.0).is_some_and(is_out)).collect();
         self.notices.extend(out.into_iter().map(|id| Notice::InvitationWithdrawn { member: id.0.clone() }));
