@@ -52,10 +52,15 @@ impl<'a> Judge<'a> {
         &self.leaves
     }
 
-    /// The roles that the roster of a DeMLS group gives the leaves that it has not removed.
+    /// The roles that the roster of a DeMLS group gives the leaves that it has not removed. Nobody stands in for an admin who can still be
+    /// added.
     pub(super) fn merged_roles(&self) -> Option<&Roles> {
         let find = || {
             let merged = self.state.merged.as_ref()?;
+            let exists = |client| self.accounts.generation(client).is_some() && self.accounts.life(client, 0) != Life::Erased;
+            if merged.awaited_admins().any(|device| exists(device.client())) {
+                return merged.roster().roles().cloned();
+            }
             let staying =
                 self.leaves.iter().filter(|(index, _)| self.stamp(**index).mark != Some(Mark::Removed));
             let members: Vec<_> =

@@ -1,7 +1,8 @@
 //! Members who have lost all their devices, and who takes the place of the last admin.
 //!
 //! Invariant: losing a device decides nothing. Its owner stays in the roster until every gateway has reported what it had accepted from them,
-//! and the admins of the MLS state stand in meanwhile. The heir is the one whom the members saw, whichever branch wins.
+//! and the admins of the MLS state stand in meanwhile. The heir is the one whom the members saw, whichever branch wins. Nobody gets the
+//! role in any of these ways while an admin has a device that has a leaf or can get one.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +48,40 @@ impl Succession {
     }
 }
 
+impl Act {
+    /// Returns the act that makes a promotion in the same statement a succession: the author's device is about to sign out, and the promotion
+    /// counts only if no admin has another one. The act has no effect of its own, so older parties read an ordinary promotion.
+    pub fn succession_of(author: Person) -> Self {
+        Act::Unban(author)
+    }
+}
+
 impl Replica {
+    /// Returns the devices of admins that await a leaf, if no admin has one.
+    pub fn awaited_admins(&self) -> impl Iterator<Item = &Device> {
+        let has_leaf = self.tree.devices.iter().any(|device| self.is_of_admin(device));
+        self.awaited.iter().filter(move |device| !has_leaf && self.is_of_admin(device))
+    }
+
+    fn is_of_admin(&self, device: &Device) -> bool {
+        self.roster().allows(&Register::Admin(device.person().clone())) && self.roster().admits(device)
+    }
+
+    /// Whether an admin has a device that is not gone, apart from this one.
+    fn has_admin_besides(&self, device: Option<&Device>) -> bool {
+        let mut devices = self.tree.devices.iter().chain(&self.awaited);
+        devices.any(|of| Some(of) != device && self.is_of_admin(of) && !self.gone.contains_key(of))
+    }
+
+    /// Whether a lost handshake only names an heir, whom the group does not need.
+    pub(super) fn is_needless_succession(&self, handshake: &Handshake) -> bool {
+        let Purpose::Decision { author, statement, .. } = &handshake.purpose else { return false };
+        let names_heir = |act: &Act| matches!(act, Act::Promote(heir) if heir != author.person());
+        statement.acts.contains(&Act::succession_of(author.person().clone()))
+            && statement.acts.iter().all(|act| names_heir(act) || matches!(act, Act::Unban(_)))
+            && self.has_admin_besides(Some(author))
+    }
+
     /// Returns whether a `Stable` mark can change the replica.
     pub fn awaits_stable(&self) -> bool {
         !self.gone.is_empty() || self.roster().stored_registers() > MAX_OBSOLETE_REGISTERS
@@ -135,17 +169,21 @@ impl Replica {
 
     /// An admin who [stands in](Replica::roles_for) and uses the role keeps it. Otherwise a group whose admin cannot be added has none.
     ///
-    /// Outside the canonical history that holds only if no admin is awaited, because the author may not have known of its own demotion.
-    pub(super) fn appoint_stand_in(&mut self, handshake: &Handshake, has_won: bool) {
+    /// Only a gateway knows whether an awaited admin's device still exists. While one is awaited, nothing counts as such a use but a change
+    /// of the tree that a gateway has permitted: `won` is the state after a canonical commit.
+    pub(super) fn appoint_stand_in(&mut self, handshake: &Handshake, won: Option<&Tree>) {
         let Purpose::Decision { author, .. } = &handshake.purpose else { return };
-        let (roster, by) = (&mut self.fold.roster, Author::Device(author.clone()));
-        let is_admin = |device: &Device| roster.allows(&Register::Admin(device.person().clone()));
+        let (roster, by) = (self.roster(), Author::Device(author.clone()));
+        let is_permitted = |act: &Act| {
+            self.awaited_admins().next().is_none()
+                || (!self.holds(act) && won.is_some_and(|after| self.tree.acts_to(after).contains(act)))
+        };
+        let uses_role = |act| matches!(roster.check_authority(&by, act), Err(Refusal::Lacks(_))) && is_permitted(act);
         if holders(self.tree.roles.as_ref(), Role::Admin).contains(author.person())
-            && !self.tree.devices.iter().any(is_admin)
-            && (has_won || !self.awaited.iter().any(is_admin))
-            && handshake.acts().any(|act| matches!(roster.check_authority(&by, act), Err(Refusal::Lacks(_))))
+            && !self.tree.devices.iter().any(|of| roster.allows(&Register::Admin(of.person().clone())))
+            && handshake.acts().any(uses_role)
         {
-            roster.replace(Register::Admin(author.person().clone()), 0, true);
+            self.fold.roster.replace(Register::Admin(author.person().clone()), 0, true);
         }
     }
 
@@ -166,20 +204,12 @@ impl Replica {
             let gone = gone.iter().filter(|of| roster.admits(of) && !is_refused(of));
             self.gone.extend(gone.map(|device| (device.clone(), seq)));
         }
-        let is_of_admin =
-            |of: &&Device| roster.allows(&Register::Admin(of.person().clone())) && roster.admits(of);
         if let Some(heir) = heir
-            && self
-                .tree
-                .devices
-                .iter()
-                .chain(&self.awaited)
-                .filter(is_of_admin)
-                .all(|of| self.gone.contains_key(of))
-            && roster.check_target(&Act::Promote(heir.clone())).is_ok()
-            && !roster.allows(&Register::Admin(heir.clone()))
+            && !self.has_admin_besides(None)
+            && self.roster().check_target(&Act::Promote(heir.clone())).is_ok()
+            && !self.holds(&Act::Promote(heir.clone()))
         {
-            roster.replace(Register::Admin(heir.clone()), 0, true);
+            self.fold.roster.replace(Register::Admin(heir.clone()), 0, true);
         }
     }
 }

@@ -77,6 +77,9 @@ pub struct ForkRecord {
     /// Members whom a decision removes that is too old for this client's roster.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) too_old_removals: BTreeSet<MemberId>,
+    /// The person whom this device is promoting only because it signs out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) heir: Option<MemberId>,
     /// The encoded roles of the last state in which this client was a member on a branch only. The log may have nobody else who can verify them.
     #[serde(default, with = "hexed", skip_serializing_if = "Vec::is_empty")]
     pub(crate) branch_roles: Vec<u8>,

@@ -476,3 +476,51 @@ fn blocking_the_inviter_at_the_site_does_not_undo_the_invitation() {
         });
     }
 }
+
+#[test]
+fn a_demoted_admin_has_no_power_while_the_new_one_awaits_a_leaf() {
+    simulate_with_a_site(async |service| {
+        let (story, groups) = with_an_invitee_aboard(service).await;
+        groups[DEE].set_role("fay", Role::Admin).await.unwrap();
+        story.finish(&[SPARE]).await;
+        for former in ["ann", "dee"] {
+            groups[SPARE].set_role(former, Role::Member).await.unwrap();
+        }
+        story.reconnect().await;
+        sleep(Duration::from_secs(20)).await;
+        assert!(groups[ANN].set_role("fay", Role::Banned).await.is_err());
+        heal(service, &story.id, &story.members).await;
+        let roles = groups[ANN].state().unwrap().roles.unwrap();
+        assert_eq!((roles.admins, roles.banned), (vec!["fay".to_owned()], vec![]));
+    });
+}
+
+#[test]
+fn the_heir_of_an_admin_who_signs_out_aboard_is_no_admin_if_there_is_another_ashore() {
+    simulate_with_a_site(async |service| {
+        let (members, id) = story_with(service, &NAMES, impatient()).await;
+        members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+        members[ANN].set_member_rights(&id, Rights::ADMINS_ONLY).await.unwrap();
+        members[CID].move_to(SITES - 1);
+        exchange(&members, &id).await;
+        members[ANN].move_to(SITES - 1);
+        exchange(&members, &id).await;
+        let laptop = service.open("ann;device=laptop", 0, impatient());
+        laptop.transport.faults().has_accounts = true;
+        sleep(Duration::from_secs(10)).await;
+        let story = Story { service, members, id };
+        let (id, members) = (&story.id, &story.members);
+        story.cut().await;
+        laptop.publish_key_packages().await.unwrap();
+        laptop.join_own_groups().await.unwrap();
+        members[ANN].transport.faults().has_accounts = true;
+        members[ANN].sign_out().await.unwrap();
+        story.finish(&[CID]).await;
+        members[CID].set_role(id, members[ANN].id(), Role::Banned).await.unwrap();
+        story.reconnect().await;
+        story.run(CID).await;
+        laptop.sync(id).await.unwrap();
+        let roles = laptop.roles(id).unwrap().unwrap();
+        assert_eq!([&b"ann"[..], b"cid"].map(|of| roles.role(of)), [Role::Admin, Role::Member]);
+    });
+}

@@ -13,7 +13,7 @@ use crate::{
     error::Error,
     groups::common::{devices, roles},
     intents::Action,
-    model::{RoleChange, name},
+    model::{MemberId, RoleChange, name},
 };
 
 impl Client {
@@ -62,7 +62,8 @@ impl GroupDriver<'_> {
     }
 
     /// Before the last admin's device signs out of a DeMLS group, it promotes the member who would inherit the role. Otherwise only the commit
-    /// that removes its leaf says who that is, and nobody can verify that commit if its gateway is evicted.
+    /// that removes its leaf says who that is, and nobody can verify that commit if its gateway is evicted. The promotion is a
+    /// [succession](group_log::merge::Act::succession_of).
     ///
     /// The future has a named type, because a call to a group can drive the account's queue, which calls this.
     pub(super) fn hand_over_last_role(&self) -> BoxFuture<'_, Result<(), Error>> {
@@ -79,9 +80,18 @@ impl GroupDriver<'_> {
                 // The person may have another device by now.
                 self.refresh().await?;
                 if let Some(heir) = self.look(find_heir)? {
+                    self.name_heir(Some((&heir).into()))?;
                     self.set_role(&heir, Role::Admin).await?;
+                    self.name_heir(None)?;
                 }
             }
+            Ok(())
+        })
+    }
+
+    fn name_heir(&self, heir: Option<MemberId>) -> Result<(), Error> {
+        self.with_branches(|work| {
+            work.fork.heir = heir;
             Ok(())
         })
     }

@@ -98,6 +98,10 @@ impl BranchWork<'_> {
                 _ => {}
             }
         }
+        let heir = self.fork.heir.as_ref().and_then(|heir| Person::named(&heir.0));
+        if heir.is_some_and(|heir| acts.contains(&Act::Promote(heir))) {
+            acts.insert(Act::succession_of(Person::of(me)));
+        }
         Ok(acts)
     }
 
