@@ -57,7 +57,9 @@ impl<'a> Judge<'a> {
     pub(super) fn merged_roles(&self) -> Option<&Roles> {
         let find = || {
             let merged = self.state.merged.as_ref()?;
-            let exists = |client| self.accounts.generation(client).is_some() && self.accounts.life(client, 0) != Life::Erased;
+            let exists = |client| {
+                self.accounts.generation(client).is_some() && self.accounts.life(client, 0) != Life::Erased
+            };
             if merged.awaited_admins().any(|device| exists(device.client())) {
                 return merged.roster().roles().cloned();
             }

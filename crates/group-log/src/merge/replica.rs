@@ -289,7 +289,9 @@ impl Replica {
     fn decide(&mut self, seq: u64, anchor: u64, handshake: &Handshake, outcome: Outcome<'_>) -> Vec<Notice> {
         let is_canonical = !matches!(outcome, Outcome::Lost(_));
         self.appoint_stand_in(handshake, if let Outcome::Won(after) = outcome { Some(after) } else { None });
-        let decision = self.decision(seq, anchor, handshake, outcome).filter(|_| is_canonical || !self.is_needless_succession(handshake));
+        let decision = self
+            .decision(seq, anchor, handshake, outcome)
+            .filter(|_| is_canonical || !self.is_needless_succession(handshake));
         let mut notices = Vec::new();
         if let Some(decision) = &decision {
             // Somebody who returns does not get their old role back.

@@ -178,7 +178,8 @@ impl Replica {
             self.awaited_admins().next().is_none()
                 || (!self.holds(act) && won.is_some_and(|after| self.tree.acts_to(after).contains(act)))
         };
-        let uses_role = |act| matches!(roster.check_authority(&by, act), Err(Refusal::Lacks(_))) && is_permitted(act);
+        let uses_role =
+            |act| matches!(roster.check_authority(&by, act), Err(Refusal::Lacks(_))) && is_permitted(act);
         if holders(self.tree.roles.as_ref(), Role::Admin).contains(author.person())
             && !self.tree.devices.iter().any(|of| roster.allows(&Register::Admin(of.person().clone())))
             && handshake.acts().any(uses_role)

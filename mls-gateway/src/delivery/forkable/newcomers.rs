@@ -208,7 +208,10 @@ impl Forkable {
                 return Ok(None);
             }
             let Some((lost, head)) = self.copy.rows.lost(client)?.zip(self.copy.head()?) else {
-                return Ok(None);
+                // A branch that is not reported yet has removed it again. It may not read the log up to there.
+                let is_out = self.copy.adding(client).await.is_some()
+                    && self.copy.roster().await?.is_some_and(|roster| !roster.includes(client));
+                return Ok(is_out.then_some(LOST_WITHDRAWN));
             };
             if self.copy.is_member(client).await? {
                 return Ok(None);

@@ -342,7 +342,7 @@ fn decide(
     if matches!(made.content, Content::Proposal { .. }) {
         work.keep_unjudged_lists(verdict.seq, &made.parent, message)?;
         work.note_backlog_of_proposal(made, message, verdict.seq)?;
-        if made.author == Some(me) && work.record.status == Status::Waiting {
+        if made.author == Some(me) && work.record.status != Status::Joining && !work.follows_roster() {
             work.conclude_leave();
         }
     }

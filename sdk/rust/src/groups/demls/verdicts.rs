@@ -295,7 +295,8 @@ impl BranchWork<'_> {
         let is_out = |person: Person| {
             !present.contains(&person)
                 && (unjudged.contains(&person)
-                    || (log.was_invited_on_branch(&person)
+                    || ((log.was_invited_on_branch(&person)
+                        || log.may_lack_decision_on(&Act::Invite(person.clone())))
                         && log.inviter_of(&person) == Some(&Person::of(me))))
         };
         let out: Vec<_> = gone.iter().filter(|id| Person::named(&id.0).is_some_and(is_out)).collect();
