@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use concordat_proto::{
-    convert::{BRANCH_LOST, CUT_OFF, LOST_WITHDRAWN, REMOVED_AT, WireError},
+    convert::{BRANCH_LOST, CUT_OFF, LOST_UNDECIDED, LOST_WITHDRAWN, REMOVED_AT, WireError},
     log::v1::{Reason, Refused},
 };
 use group_log::ChainHash;
@@ -72,10 +72,10 @@ pub enum GatewayError {
     )]
     CutOff,
     /// With the value of the fact [`BRANCH_LOST`].
-    #[error("this client was added on a losing branch, {}", if *.0 == LOST_WITHDRAWN {
-        "and the invitation is no longer valid: ask a member for a new invitation"
-    } else {
-        "and is about to be added again; try again in a moment"
+    #[error("this client was added on {}", match *.0 {
+        LOST_WITHDRAWN => "a losing branch, and the invitation is no longer valid: ask a member for a new invitation",
+        LOST_UNDECIDED => "a branch, and has been removed again; try again when the partition has ended",
+        _ => "a losing branch, and is about to be added again; try again in a moment",
     })]
     BranchLost(&'static str),
     /// The membership rules lack something, and never allow on a guess.

@@ -17,6 +17,7 @@ use super::{DEPARTED, GroupRows, LOST, StoreError, prefix, stamps::change_of};
 
 const WITHDRAWN: u8 = 1;
 const NEW_DEVICE: u8 = 2;
+const UNPROVEN: u8 = 4;
 
 /// The last addition of a client on a branch that has lost, other than a repair that repeats it.
 pub(crate) struct Lost {
@@ -26,6 +27,8 @@ pub(crate) struct Lost {
     pub anchor_epoch: u64,
     /// The client was removed again, or its owner has departed since the fork.
     pub is_withdrawn: bool,
+    /// The directory did not have its key when the branch was reported.
+    pub is_unproven: bool,
 }
 
 /// The epoch after a person's latest departure, or 0.
@@ -72,6 +75,7 @@ impl GroupRows {
             is_withdrawn: flags & WITHDRAWN != 0
                 || departed.withdraws(dead.anchor_epoch, is_new_device)
                 || self.removal(client)?.is_some_and(|of| of.is_concurrent_with(dead.anchor_epoch)),
+            is_unproven: flags & UNPROVEN != 0,
         }))
     }
 
@@ -124,7 +128,7 @@ impl GroupRows {
                 let flags = stamps.get(client).map_or(0, |stamp| {
                     let flag = |flag, holds: bool| flag * u8::from(holds);
                     // The directory has refuted its key, or its person has blocked the inviter.
-                    flag(WITHDRAWN, stamp.mark == Some(Mark::Unproven))
+                    flag(WITHDRAWN | UNPROVEN, stamp.mark == Some(Mark::Unproven))
                         | flag(NEW_DEVICE, stamp.stay.epoch < dead.epoch)
                 });
                 rows.insert(key, [&[flags][..], &id.0, body.author.as_bytes()].concat());

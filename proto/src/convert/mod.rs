@@ -23,8 +23,8 @@ pub use membership::{
     DUE, change_in, change_out, encrypted_for_due, removals_in, removals_out, stamp_out, stamps_in,
 };
 pub use refusal::{
-    BRANCH_LOST, CUT_OFF, DELETED_FACT, LOST_JOIN, LOST_WAIT, LOST_WITHDRAWN, NEEDS_TREE, NOT_CREATED,
-    REMOVED_AT, REVOKED, refused, shut_out,
+    BRANCH_LOST, CUT_OFF, DELETED_FACT, LOST_JOIN, LOST_UNDECIDED, LOST_WAIT, LOST_WITHDRAWN, NEEDS_TREE,
+    NOT_CREATED, REMOVED_AT, REVOKED, refused, shut_out,
 };
 pub use void::{AFTER_VOID, report};
 

@@ -23,7 +23,7 @@ pub const NOT_CREATED: &str = "not_created";
 pub const REMOVED_AT: &str = "removed_at";
 
 /// Metadata key that notifies a client that the branch on which it was added has lost. Its value is one of
-/// the next three constants.
+/// the next four constants.
 pub const BRANCH_LOST: &str = "branch_lost";
 /// A member will add the client again.
 pub const LOST_WAIT: &str = "wait";
@@ -31,6 +31,8 @@ pub const LOST_WAIT: &str = "wait";
 pub const LOST_JOIN: &str = "join";
 /// The addition was withdrawn.
 pub const LOST_WITHDRAWN: &str = "withdrawn";
+/// The log does not have the branch yet, and a later change has removed the client again.
+pub const LOST_UNDECIDED: &str = "undecided";
 
 /// Creates the error for a device that is denied access.
 pub fn shut_out(denied: group_log::account::Denied) -> Refused {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::{
-    convert::{self, LOST_JOIN, LOST_WAIT, LOST_WITHDRAWN},
+    convert::{self, LOST_JOIN, LOST_UNDECIDED, LOST_WAIT, LOST_WITHDRAWN},
     log::v1::PendingWelcome,
 };
 use futures::future::join_all;
@@ -131,7 +131,13 @@ impl Forkable {
         // A removal does not wait for the directory.
         let successors =
             people.map(|person| timeout(PARENT_TIMEOUT / 2, delivery.successors(reader, person)));
-        devices.extend(join_all(successors).await.into_iter().flatten().flatten().flatten());
+        for id in join_all(successors).await.into_iter().flatten().flatten().flatten() {
+            if let Ok(client) = ClientId::new(id.clone())
+                && !self.stays_out(delivery, &client)?
+            {
+                devices.insert(id);
+            }
+        }
         Ok(devices.into_iter().take(NEWCOMERS_MAX).collect())
     }
 
@@ -208,10 +214,10 @@ impl Forkable {
                 return Ok(None);
             }
             let Some((lost, head)) = self.copy.rows.lost(client)?.zip(self.copy.head()?) else {
-                // A branch that is not reported yet has removed it again. It may not read the log up to there.
+                // It may not read the log up to there. The branch can still win, so the client has to keep its state.
                 let is_out = self.copy.adding(client).await.is_some()
                     && self.copy.roster().await?.is_some_and(|roster| !roster.includes(client));
-                return Ok(is_out.then_some(LOST_WITHDRAWN));
+                return Ok(is_out.then_some(LOST_UNDECIDED));
             };
             if self.copy.is_member(client).await? {
                 return Ok(None);
@@ -231,6 +237,9 @@ impl Forkable {
                 true if self.lacks_adder(delivery, &state, client, lost.anchor_epoch).await? => {
                     Some(LOST_JOIN)
                 }
+                // The device has signed in again. Members who have asked for it meanwhile have stopped waiting, and no gateway can make them add
+                // somebody who has no leaf.
+                true if lost.is_unproven && !has_person(&state.members, client) => Some(LOST_WITHDRAWN),
                 true => Some(LOST_WAIT),
             })
         };

@@ -79,12 +79,16 @@ async fn a_sender_that_has_heard_nothing_encrypts_nothing_for_a_device_that_has_
         phone.sign_out().await.unwrap();
         assert_eq!(phone.group_ids().unwrap(), []);
         assert_eq!(ann.send(&group, "a secret").await.unwrap().epoch, before + 1);
-        assert_eq!(ann.group(&group).unwrap().members, [ann.id().as_bytes()]);
-
-        assert_eq!(laptop.lost_groups().await.unwrap(), std::slice::from_ref(&group));
-        laptop.dismiss_lost_group(&group).await.unwrap();
-        assert_eq!(laptop.lost_groups().await.unwrap(), []);
-        ann.invite(&group, &[id(person)]).await.unwrap();
+        let members = ann.group(&group).unwrap().members;
+        if kind == mls_client::GroupKind::Demls {
+            assert_eq!(members, [ann.id().as_bytes(), laptop.id().as_bytes()]);
+        } else {
+            assert_eq!(members, [ann.id().as_bytes()]);
+            assert_eq!(laptop.lost_groups().await.unwrap(), std::slice::from_ref(&group));
+            laptop.dismiss_lost_group(&group).await.unwrap();
+            assert_eq!(laptop.lost_groups().await.unwrap(), []);
+            ann.invite(&group, &[id(person)]).await.unwrap();
+        }
         join(&laptop, &group).await;
         assert_eq!(laptop.group(&group).unwrap().status, Status::Active);
     }

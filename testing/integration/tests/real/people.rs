@@ -78,8 +78,13 @@ async fn nothing_is_encrypted_for_a_stolen_device_even_by_a_member_without_right
 
         let before = bob.sync(&group).await.unwrap().epoch;
         assert_eq!(bob.send(&group, "a secret").await.unwrap().epoch, before + 1);
-        assert_eq!(bob.group(&group).unwrap().members, [bob.id().as_bytes()]);
-        assert_eq!(admins(&bob, &group), [format!("bob-{person}")]);
+        // In a `demls` group, the removal of a person's last leaf adds their current devices.
+        let (members, admin) = match kind {
+            GroupKind::Demls => (vec![laptop.id().as_bytes(), bob.id().as_bytes()], person.to_owned()),
+            _ => (vec![bob.id().as_bytes()], format!("bob-{person}")),
+        };
+        assert_eq!(bob.group(&group).unwrap().members, members);
+        assert_eq!(admins(&bob, &group), [admin]);
     }
     company.stop().await;
 }
@@ -113,7 +118,7 @@ async fn members_are_told_of_a_removal_that_only_a_revocation_explains() {
         bob.send(&group, "a secret").await.unwrap();
         ann.sync(&group).await.unwrap();
         let [by, member] = [&bob, &stolen].map(|client| client.id().as_bytes().to_vec());
-        assert_eq!(ann.notices(&group).unwrap().last(), Some(&Notice::RemovedAsGone { by, member }));
+        assert!(ann.notices(&group).unwrap().contains(&Notice::RemovedAsGone { by, member }));
     }
     company.stop().await;
 }

@@ -7,7 +7,7 @@ use group_log::dimls::Setup;
 use links::{Cut, Quality};
 use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GroupKind, GrpcTransport, Identity, KeyPolicy,
-    ManualClock, NewGroup, Options, Randomness, Store, SystemClock, Transport, WallClock,
+    ManualClock, NewGroup, Options, Randomness, Status, Store, SystemClock, Transport, WallClock,
 };
 use testbed::{
     check::Views,
@@ -127,6 +127,40 @@ async fn the_sites_issuer_signs_up_its_own_names_only_and_the_operator_revokes_a
     })
     .await
     .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_device_that_needs_a_fresh_sign_in_learns_that_its_owner_has_lost_the_group() {
+    let ship = Ship::start(options()).await.unwrap();
+    let (ann, cid) = (aboard(&ship, "ann").await, ashore(&ship, "cid").await);
+    let phone = ashore(&ship, "bob;device=phone").await;
+    let _running = [ann.start(), phone.start(), cid.start()];
+    let group = found_group(&[&ann, &phone, &cid]).await.unwrap();
+    until_copied(&ship, "bob").await;
+
+    ship.line.cut(Cut::Reset).unwrap();
+    let pad = aboard(&ship, "bob;device=pad").await;
+    let running = pad.start();
+    until_joined(&pad, &group).await;
+    running.stop().await;
+    phone.sign_out().await.unwrap();
+    cid.send(&group, "without the phone").await.unwrap();
+
+    ship.line.up(Quality::default()).unwrap();
+    until_shown(&cid, &group, "without the phone").await;
+    let is_settled = || {
+        let is_repaired = [&ann, &cid].iter().all(|member| !member.group(&group).unwrap().repairing);
+        (is_repaired && Views::of([&ann, &cid], &group).disagreements().is_empty()).then_some(())
+    };
+    until("the members to stop waiting for the pad", STANDSTILL, is_settled).await.unwrap();
+    let sign_in = async || {
+        ship.cluster.certificates().unwrap().sign_in_again("bob").unwrap();
+        pad.publish_key_packages().await.ok()
+    };
+    eventually("a fresh sign-in", STANDSTILL, sign_in).await.unwrap();
+    let _running = pad.start();
+    let is_out = || matches!(pad.group(&group).ok()?.status, Status::Left(_)).then_some(());
+    until("the pad to learn that it is out", STANDSTILL, is_out).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use concordat_proto::{
-    convert::{LOST_JOIN, LOST_WITHDRAWN},
+    convert::{LOST_JOIN, LOST_UNDECIDED, LOST_WITHDRAWN},
     gateway::v1::{GetGroupInfoResponse, GetHeadRequest, ReadEntriesRequest},
     log::v1::{Head, OwnGroup, Reason},
 };
@@ -202,6 +202,9 @@ impl GroupDriver<'_> {
     pub(super) fn find_branch_lost(&self, refusal: CallError) -> Result<CallError, Error> {
         match refusal.branch_lost() {
             Some(LOST_JOIN) => return Err(refusal.into()),
+            Some(LOST_UNDECIDED) => {
+                self.with_branches(|work| work.note_listed_as_removed(self.client_id()))?
+            }
             Some(LOST_WITHDRAWN) => self.with(|work| {
                 if !work.record.has_yet_to_enter_log() {
                     return Ok(());
