@@ -74,6 +74,25 @@ fn invitees_join_by_themselves() {
 }
 
 #[test]
+fn an_invitee_who_joins_by_itself_does_not_repeat_a_removal_that_was_undone() {
+    simulate_with_a_site(async |service| {
+        let mut story = Story::with_two_devices(service, true).await;
+        let fay = service.open("fay", DEE, impatient());
+        fay.publish_key_packages().await.unwrap();
+        story.members.push(fay);
+        let groups = handles(&story.members, &story.id);
+        groups[DEE].invite(&["bob", "fay"]).await.unwrap();
+        story.finish(&[BOB, SPARE, SPARE + 1]).await;
+        groups[BOB].remove(&["fay"]).await.unwrap();
+        story.finish(&[DEE]).await;
+        groups[DEE].invite(&["fay"]).await.unwrap();
+        story.finish(&[SPARE + 1, SPARE + 1]).await;
+        desert(&story).await;
+        assert_group_goes_on(&story, &story.members[BOB..], true).await;
+    });
+}
+
+#[test]
 fn a_new_device_takes_the_place_of_its_owners_revoked_ones() {
     with_either_start(async |service, start_late| {
         let mut story = Story::with_two_devices(service, false).await;

@@ -77,18 +77,7 @@ impl BranchWork<'_> {
             let is_removal = |row: &StoredIntent| is_here(row) && row.action.removes().is_some();
             return match is_too_old && self.record.has_unverified_leaves() {
                 true => self.intents.repeat(is_removal),
-                false => {
-                    let unjudged = self.base.intents.rows().iter().filter(|row| is_removal(row));
-                    let unjudged = unjudged.map(|row| UnjudgedRemoval {
-                        commit: state.0,
-                        call: row.id,
-                        action: row.action.clone(),
-                    });
-                    self.fork.unjudged.extend(unjudged);
-                    self.fork.unjudged.truncate(MAX_UNJUDGED_REMOVALS);
-                    let removals = self.intents.keys(is_removal);
-                    self.intents.complete(&removals, &Committed::NothingToDo, None)
-                }
+                false => self.leave_removals_to_others(Some(state)),
             };
         }
         let (own, mut failed, mut withdrawn, mut invitees) =
@@ -129,6 +118,21 @@ impl BranchWork<'_> {
         self.intents.fail(&lost, overridden());
         self.intents.confirm_branch(state);
         self.notices.extend(withdrawn.into_iter().map(|member| Notice::InvitationWithdrawn { member }));
+    }
+
+    /// Ends the removals in the commit that leads to `state`, or in all provisional commits. The gateway is asked for their verdicts.
+    pub(crate) fn leave_removals_to_others(&mut self, state: Option<StateId>) {
+        let commit_of = |row: &StoredIntent| {
+            row.provisional_in()
+                .filter(|of| state.is_none_or(|state| state == *of) && row.action.removes().is_some())
+        };
+        let unjudged = self.base.intents.rows().iter().filter_map(|row| {
+            Some(UnjudgedRemoval { commit: commit_of(row)?.0, call: row.id, action: row.action.clone() })
+        });
+        self.fork.unjudged.extend(unjudged);
+        self.fork.unjudged.truncate(MAX_UNJUDGED_REMOVALS);
+        let removals = self.intents.keys(|row| commit_of(row).is_some());
+        self.intents.complete(&removals, &Committed::NothingToDo, None)
     }
 
     /// Somebody is back or keeps a role, and the author may have no device left that could be told.

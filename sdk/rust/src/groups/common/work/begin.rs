@@ -65,6 +65,10 @@ impl<'a> Work<'a> {
     ) -> Result<(StateId, Self), Error> {
         let (mut known, policy) = Work::last_known(db, crypto, &external.group)?;
         let is_new_stay = begin_stay(db, &external.group, false, false)?;
+        // A gateway lets such a device join by itself once the log has its branch, and with it the verdicts on its changes.
+        let is_judged = !matches!(reason, ExternalJoinReason::Requested | ExternalJoinReason::Unvouched)
+            && groups::read_record(db, &external.group)?
+                .is_some_and(|of| of.has_yet_to_enter_log() && !of.has_unverified_leaves());
         let published = external.read()?;
         let vouches = |known: &Resync| known.members.vouches_for(&**crypto, &published);
         if reason != ExternalJoinReason::Unvouched
@@ -88,7 +92,15 @@ impl<'a> Work<'a> {
             (state, Work::Single(work))
         };
         work.load_intents(db)?;
-        work.intents.resync();
+        if is_judged {
+            let branches = work.branching()?;
+            branches.leave_removals_to_others(None);
+            // This device could not read its branch to the end, where they may have been undone. The gateway lists those that are due.
+            branches.fork.inherited_removals.clear();
+            work.intents.restart();
+        } else {
+            work.intents.resync();
+        }
         work.record.resync = known;
         work.record.join_reason = Some(reason);
         work.record.joined_ms = timeline::now_ms().unsigned_abs();
