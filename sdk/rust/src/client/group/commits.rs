@@ -248,6 +248,14 @@ impl GroupDriver<'_> {
                 return Err(CallError { retry_after: Some(self.options().first_pause), ..error }.into());
             }
         }
+        // After a restore, the log can have another state in the same epoch.
+        if error.reason == Some(Reason::InvalidCommit)
+            && pending.kind == PendingKind::Commit
+            && let Err(mismatch) = self.catch_up(0).await
+            && mismatch.is_out_of_place()
+        {
+            return Err(mismatch);
+        }
         // A commit without a final response may have been accepted, so it stays pending.
         if error.is_final() || (pending.kind == PendingKind::Create && is_full(&error)) {
             if pending.kind == PendingKind::Commit && self.can_be_built_otherwise(pending, &error)? {
