@@ -14,6 +14,7 @@ use openmls::prelude::{
 };
 use openmls_basic_credential::SignatureKeyPair;
 use openmls_rust_crypto::OpenMlsRustCrypto;
+use rand::Rng;
 use tokio::time::sleep;
 
 use crate::{
@@ -118,7 +119,10 @@ fn large_addition() -> Change {
         credential: BasicCredential::new("nobody".into()).into(),
         signature_key: signer.to_public_vec().into(),
     };
-    let padding = Extension::Unknown(0xf100, UnknownExtension(vec![200; 450_000]));
+    // A DeMLS state stores equal chunks once. An MLS state is stored as JSON, with four bytes for each of these.
+    let mut rng = testbed::seed::rng(1, 0);
+    let bytes = (0..450_000).map(|_| rng.random_range(100..=u8::MAX)).collect();
+    let padding = Extension::Unknown(0xf100, UnknownExtension(bytes));
     let known = [0xf100, group_log::roles::EXTENSION].map(ExtensionType::Unknown);
     let bundle = KeyPackage::builder()
         .leaf_node_capabilities(Capabilities::builder().extensions(known.into()).build())
@@ -142,8 +146,8 @@ fn invitations_with_large_trees_keep_no_state_and_can_still_be_answered() {
             let ann = idle(service, "ann", Invitations::Ask).await;
             let new = || NewGroup { kind, members: vec!["ann".into()], ..NewGroup::default() };
             let mut groups = Vec::new();
-            // The stored form of a tree is larger than its encoding.
-            for _ in 0..MAX_INVITER_STATE_BYTES / 1_500_000 + 8 {
+            let stored_bytes = if kind == GroupKind::Mls { 1_500_000 } else { 450_000 };
+            for _ in 0..MAX_INVITER_STATE_BYTES / stored_bytes + 8 {
                 let group = eve.create(new()).await.unwrap();
                 eve.client().commit(logged(&group), large_addition()).await.unwrap();
                 ann.sync().await.unwrap();
@@ -202,7 +206,7 @@ fn is_dormant(app: &App, group: &Group) -> bool {
 
 /// Uses up the inviter's share of a device, and returns a dormant invitation.
 async fn fill_up(inviter: &App, device: &App, new: impl Fn() -> NewGroup) -> Group {
-    for _ in 0..20 {
+    for _ in 0..30 {
         let group = inviter.create(new()).await.unwrap();
         say(&group, "early").await;
         inviter.client().commit(logged(&group), large_addition()).await.unwrap();
@@ -366,8 +370,8 @@ fn a_member_whose_removal_retention_has_deleted_notices_it_and_is_asked_at_the_n
             if welcome == Welcome::Kept {
                 anns.invite(&["bob"]).await.unwrap();
             }
-            // The restart empties the gateway's caches.
-            service.back_up().await;
+            // The gateway's caches and its copy of the group still have the removal.
+            service.replace_gateway().await;
 
             bob.sync().await.unwrap();
             let (case, is_out) = (format!("{kind:?} {welcome:?}"), welcome == Welcome::None);

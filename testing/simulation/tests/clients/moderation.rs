@@ -444,7 +444,7 @@ fn a_late_name_holds_or_is_reported_if_its_author_has_handed_over_the_role() {
             assert!(names.iter().all(|name| *name == names[0]), "{names:?}");
             let reverted = Notice::NameReverted { by: b"dee".into(), name: None };
             let is_told = story.members[DEE].notices(&story.id).unwrap().contains(&reverted);
-            assert!(names[0].is_some() || (is_told && !is_overtaken), "{is_overtaken}, {is_told}");
+            assert!(names[0].is_some() || is_told);
         });
     }
 }

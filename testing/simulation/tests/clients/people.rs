@@ -346,6 +346,7 @@ fn a_removed_member_who_commits_first_after_a_restore_is_removed_by_a_trusting_r
             ann.update(&group).await.unwrap();
             eve.sync(&group).await.unwrap();
             ann.remove(&group, &[id("eve")]).await.unwrap();
+            assert!(!ann.group(&group).unwrap().provisional);
             bob.sync(&group).await.unwrap();
             service.restore().await;
             eve.send(&group, "first").await.unwrap();

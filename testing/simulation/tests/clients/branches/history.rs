@@ -180,13 +180,12 @@ fn late_messages_are_not_sent_again_to_a_member_who_was_removed_before_they_were
             dan.send(group, "behind his back").await.unwrap();
             evict_site(service, group, ann).await;
 
-            // Cy's client, which would make the removal again, stays closed.
+            // Dan repairs the group without Cy's client, and needs no permission for that.
             dan.move_to(0);
             dan.sync(group).await.unwrap();
             until("the branch is late", || service.marks(group).1 > 0).await;
             dan.sync(group).await.unwrap();
-            let flushed = dan.flush(group).await;
-            assert_eq!(matches!(flushed, Err(mls_client::Error::RemovalsFirst)), has_roles, "{flushed:?}");
+            dan.flush(group).await.unwrap();
 
             cy.move_to(0);
             for member in [cy, dan, ann] {

@@ -1,6 +1,6 @@
 //! A process holds one simulation. So each test starts its own program again, once for each seed, and runs there.
 
-use std::{env, panic, process::Command, thread, time::Duration};
+use std::{cell::Cell, env, panic, process::Command, thread, time::Duration};
 
 use mls_gateway::demls::RetentionConfig;
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
@@ -11,8 +11,15 @@ use super::{SITES, Service};
 
 /// Set in the process that runs one seed.
 const RUN: &str = "SIMULATED_SEED";
+/// Which of the test's simulations that process runs, from 0.
+const VARIANT: &str = "SIMULATED_VARIANT";
 /// Its exit status if the test passed. Not 0, which a program that ran no test has as well.
 const PASSED: i32 = 42;
+
+thread_local! {
+    /// How many simulations this test has begun.
+    static BEGUN: Cell<u64> = const { Cell::new(0) };
+}
 
 fn number(variable: &str) -> Option<u64> {
     env::var(variable).ok().map(|text| text.parse().expect("a number"))
@@ -62,7 +69,11 @@ fn simulate_cluster(
     seeds: u64,
     test: impl AsyncFnOnce(&Service),
 ) -> String {
+    let variant = BEGUN.replace(BEGUN.get() + 1);
     if let Some(seed) = number(RUN) {
+        if variant < number(VARIANT).unwrap_or(0) {
+            return String::new();
+        }
         run_here(seed, gateways, data_shards, sites, test);
     }
     machine::fix_addresses();
@@ -76,10 +87,15 @@ fn simulate_cluster(
             .env_clear()
             .envs(env::vars_os().filter(|(name, _)| name == "CONCORDAT_LOG" || name == "CONCORDAT_BUG"))
             .env(RUN, seed.to_string())
+            .env(VARIANT, variant.to_string())
             .output()
             .unwrap();
         let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-        assert_eq!(output.status.code(), Some(PASSED), "seed {seed} fails:\n{stderr}{stdout}");
+        assert_eq!(
+            output.status.code(),
+            Some(PASSED),
+            "seed {seed} fails in variant {variant}:\n{stderr}{stdout}"
+        );
         printed += &stdout;
     }
     printed

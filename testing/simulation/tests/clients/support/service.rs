@@ -139,15 +139,25 @@ impl Service {
     /// Copies the node's disk to the folder `backup`.
     pub(crate) async fn back_up(&self) {
         self.restart(|disk| simulation::machine::copy_disk(disk, Path::new("backup"), false).unwrap()).await;
+        // Until the restarted gateway has found the quorum, it accepts commits on a branch, which no restore takes away.
+        tokio::time::sleep(Duration::from_secs(5)).await;
     }
 
-    /// The cluster is restored from that backup: what was accepted after it is gone.
+    /// The cluster is restored from that backup: what was accepted after it is gone. The gateway starts without its copies, as it does
+    /// when an operator moves it to a restored cluster.
     pub(crate) async fn restore(&self) {
         self.restart(|disk| {
             fs::remove_dir_all(disk).unwrap();
             fs::rename("backup", disk).unwrap();
         })
         .await;
+        self.replace_gateway().await;
+    }
+
+    /// A gateway with an empty disk takes the place of the first one.
+    pub(crate) async fn replace_gateway(&self) {
+        self.world.lose_gateway(1).await.unwrap();
+        self.ready().await;
     }
 
     async fn restart(&self, meanwhile: impl FnOnce(&Path)) {
