@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use mls_client::{Status, app::Group};
+use mls_client::{LeftReason, Status, app::Group};
 use tokio::time::sleep;
 
 use crate::{
     branches::story::{heal, story_with},
-    reinvitations::{ANN, BOB, DEE, SPARE, Story, shows},
+    reinvitations::{ANN, BOB, CID, DEE, SPARE, Story, shows},
     support::{Member, Service, impatient, simulate_with_a_site},
     timeline_rules::say,
     timelines::handles,
@@ -136,6 +136,24 @@ fn those_who_are_out_cannot_rejoin_while_nobody_else_has_a_leaf() {
         let entries = service.log(&story.id).len();
         assert!(story.members[ANN].rejoin(&story.id).await.is_err());
         assert_eq!(service.log(&story.id).len(), entries);
+    });
+}
+
+#[test]
+fn a_removed_member_whose_rejoin_is_denied_keeps_the_conversation() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, true).await;
+        let groups = handles(&story.members, &story.id);
+        say(&groups[CID], "before").await;
+        groups[DEE].remove(&["cid"]).await.unwrap();
+        groups[ANN].update().await.unwrap();
+        story.reconnect().await;
+        for _ in 0..2 {
+            assert!(story.members[CID].rejoin(&story.id).await.is_err());
+            let status = story.members[CID].group(&story.id).unwrap().status;
+            assert_eq!(status, Status::Left(LeftReason::RemovedUnseen));
+            assert!(shows(&groups[CID], "before"));
+        }
     });
 }
 

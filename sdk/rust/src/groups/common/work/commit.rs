@@ -1,5 +1,6 @@
 //! This client's pending commit: building it, and applying its outcome.
 
+use concordat_proto::log::v1::Reason;
 use group_log::{
     Accepted, ClientId, StateId,
     fork::{CommitFacts, Item, LogEntry},
@@ -9,6 +10,7 @@ use openmls::prelude::MlsGroup;
 use super::{Base, Work};
 use crate::{
     error::Error,
+    event::EventKind,
     groups::{
         common::{self, Draft, identity::Identity, wire},
         demls::{self, Followed},
@@ -119,9 +121,17 @@ impl Work<'_> {
         let is_create =
             self.record.pending_to(state).is_some_and(|pending| pending.kind == PendingKind::Create);
         let keys = self.intents.in_commit(state);
+        let is_denied = matches!(&error, Error::Call(call) if call.reason == Some(Reason::PermissionDenied));
         self.intents.refuse(&keys, error);
         let is_reported = is_create || !keys.is_empty();
+        let held_state = self.record.resync.is_some();
         match self.record.status {
+            // A former member keeps the conversation, which apps hide for a group that was never joined.
+            Status::Joining if is_denied && (held_state || self.record.last_stay_end > 0) => {
+                let reason = LeftReason::RemovedUnseen;
+                self.forget_state(Status::Left(reason.clone()))?;
+                self.events.extend(held_state.then_some(EventKind::Left { reason }));
+            }
             Status::Joining => self.forget_state(Status::Left(LeftReason::NeverJoined))?,
             _ => self.set_aside(state)?,
         }
