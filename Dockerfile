@@ -5,7 +5,7 @@
 #   docker build -t concordat .
 #   docker run --rm --read-only concordat ordering-service --help
 
-FROM rust:1.91-bookworm AS build
+FROM rust:1.100-bookworm AS build
 ARG REVISION=unknown
 # With yes the services are built by a profile of their work (scripts/pgo.sh): they are faster, and this takes several times as long.
 ARG PGO=no

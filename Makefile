@@ -42,7 +42,7 @@ dev: ready ## Three nodes and a gateway in one process, to try clients on, with 
 	$(TARGET_DIR)/debug/mls-gateway dev $(ARGS)
 
 .PHONY: page
-page: ## Build the page of `mls-gateway dev`, with the client in WebAssembly; needs Node.js 20, and installs Rust's target and clang
+page: ## Build the page of `mls-gateway dev`, with the client in WebAssembly; needs Node.js 26, and installs Rust's target and clang
 	cd sdk/typescript && { [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund; } && npm run --silent page
 
 .PHONY: bench

@@ -11,7 +11,7 @@ set -euo pipefail
 typedoc=0.28.20
 # TypeDoc needs the JavaScript compiler API, which TypeScript 7 does not have. It reads the package's declarations with this version.
 typescript=6.0.3
-node_types=20.19.43
+node_types=26.6.13
 pdoc=16.0.0
 dokka=2.2.0
 

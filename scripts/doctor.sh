@@ -6,7 +6,7 @@
 #   scripts/doctor.sh --check    only names what is missing
 set -euo pipefail
 
-rust_wanted=1.91
+rust_wanted=1.100
 only_check=no
 [[ ${1:-} == --check ]] && only_check=yes
 packages=()

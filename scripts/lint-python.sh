@@ -11,6 +11,6 @@ tests=(sdk/test/test_idioms.py sdk/test/phone.py sdk/test/test_{phone,manual,swi
 ruff=0.17.8 mypy=2.5.0
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/concordat/ruff-$ruff-mypy-$mypy
 [ -x "$tools/bin/mypy" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install -q "ruff==$ruff" "mypy==$mypy"; }
-"$tools/bin/ruff" check --no-cache --line-length 160 --target-version py310 "${sources[@]}" "${users[@]}" "${tests[@]}"
+"$tools/bin/ruff" check --no-cache --line-length 160 --target-version py315 "${sources[@]}" "${users[@]}" "${tests[@]}"
 "$tools/bin/mypy" --cache-dir "$tools/cache" --strict "${sources[@]}"
 "$tools/bin/mypy" --cache-dir "$tools/cache" --disallow-untyped-defs --ignore-missing-imports --follow-imports skip "${users[@]}"

@@ -30,10 +30,6 @@ if [[ ${1:-} != --print && ! -d $wanted ]]; then
       mv programs "$dir"
     fi
     if [[ ! -d $wanted ]]; then
-      # The file of a dynamic library has no hash in its name, so cargo would take one version's for the other's.
-      forget_libraries() { rm -f "$CARGO_BUILD_BUILD_DIR"/debug/deps/libconcordat{,_web}.{so,dylib,a,rlib}; }
-      forget_libraries
-      trap forget_libraries EXIT
       cargo build --locked --workspace --lib
       CONCORDAT_LIBRARY=$(compgen -G "$work/target/debug/libconcordat.[sd][oy]*") PROFILE=dev sdk/apps/build.sh "$work/packages"
       mv packages "$wanted"

@@ -18,9 +18,9 @@ if ((${#slow[@]} > 0)); then
   PATH=$PATH:$(../../scripts/swift.sh)
   hash clang ld.lld llvm-readelf 2>/dev/null || missing+=(clang lld llvm)
 fi
-command -v mvn >/dev/null || missing+=(maven)
-command -v javac >/dev/null || missing+=(default-jdk-headless)
-python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || missing+=(python3-venv python3-pip)
+# Debian's versions of these are too old.
+hash mvn javac 2>/dev/null || { echo "Maven 3.10 or JDK 25 is missing: install it" >&2; exit 1; }
+python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null || { echo "Python 3.15 with pip is missing: install it" >&2; exit 1; }
 if ((${#missing[@]} > 0)); then
   [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || { echo "Missing: ${missing[*]}" >&2; exit 1; }
   apt-get -q update && DEBIAN_FRONTEND=noninteractive apt-get -qy install --no-install-recommends "${missing[@]}"

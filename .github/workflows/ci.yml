@@ -22,6 +22,7 @@ jobs:
         with:
           # The APIs are compared with those of the last release.
           fetch-depth: 0
+      - uses: ./.github/actions/toolchains
       # RocksDB takes longest to compile, and changes seldom.
       - uses: actions/cache@v5
         with:
@@ -57,6 +58,7 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchains
       - uses: actions/cache/restore@v5
         with:
           path: |
@@ -77,6 +79,7 @@ jobs:
         with:
           # An older chart is upgraded.
           fetch-depth: 0
+      - uses: ./.github/actions/toolchains
       - uses: helm/kind-action@v1
         with:
           install_only: true

@@ -16,6 +16,7 @@ jobs:
       checks: ${{ steps.list.outputs.checks }}
     steps:
       - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchains
       - id: list
         run: echo "checks=$(scripts/nightly.py --list)" >>"$GITHUB_OUTPUT"
 
@@ -32,6 +33,7 @@ jobs:
         with:
           # The upgrade and the comparisons need the commit of the last release.
           fetch-depth: 0
+      - uses: ./.github/actions/toolchains
       - uses: actions/cache@v5
         with:
           path: |

@@ -15,6 +15,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchains
       - run: sdk/apps/android/build.sh . && zip -r concordat-android.zip concordat-android
       - uses: actions/upload-artifact@v5
         with:
@@ -26,6 +27,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchains
       - run: sdk/apps/ios/build.sh . && zip -r concordat-ios.zip concordat-ios
       - name: Xcode builds the package and the manual's example, for phones and simulators
         working-directory: concordat-ios

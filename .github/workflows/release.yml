@@ -67,6 +67,7 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchains
       - name: The API references of the client libraries
         run: |
           name=concordat-${GITHUB_REF_NAME#v}-api-docs

@@ -194,7 +194,7 @@ impl Hub {
     /// Counts one more stream. False if there are too many.
     pub(crate) fn open_stream(&self) -> bool {
         let more = |open| (open < limits::SUBSCRIBE_STREAMS).then_some(open + 1);
-        self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        self.streams.try_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
     /// Counts one stream less.

@@ -129,7 +129,7 @@ class Version:
         self.exports = {path: definition for crate in self.crates.values() for path, definition in crate.exports.items()}
         self.names: dict[Definition, str] = {}
 
-    def name_types_like(self, other: "Version") -> None:
+    def name_types_like(self, other: Version) -> None:
         """Names each type by a public path that both versions have, so that neither a move nor a new re-export changes its name."""
         for path in sorted(self.exports.keys() & other.exports.keys(), key=lambda path: (path.count("::"), path)):
             self.names.setdefault(self.exports[path], path)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes the packages for apps: `build.sh FOLDER` puts a wheel for Python, a jar for Kotlin and Java, and a Swift package there. They are for
-# machines like this one. PROFILE=dev takes the profile of daily work, which is compiled sooner. Needs what `make` needs, Python 3.10 with pip,
+# machines like this one. PROFILE=dev takes the profile of daily work, which is compiled sooner. Needs what `make` needs, Python 3.15 with pip,
 # and Maven with a JDK. CONCORDAT_LIBRARY is the absolute path of a library that is already built. Phones have android/build.sh and ios/build.sh.
 set -euo pipefail
 out=$(mkdir -p "${1:?which folder?}" && realpath "$1")

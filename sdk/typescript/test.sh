@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # All tests of the package, and of the .proto files that it is made from: `npm test`, or `npm test -- test/engine.test.ts` for some.
-# Installs what it needs but Node.js 20, Rust and git. The project's programs are in CONCORDAT_BIN, CARGO_TARGET_DIR/debug or target/release;
+# Installs what it needs but Node.js 26, Rust and git. The project's programs are in CONCORDAT_BIN, CARGO_TARGET_DIR/debug or target/release;
 # a Chromium is in CHROMIUM or on the PATH, and root gets Debian's. The scenarios of the manual also run in a Firefox that is in FIREFOX or on the PATH.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
-node -e 'process.exit(parseInt(process.version.slice(1)) < 20 ? 1 : 0)' 2>/dev/null || { echo "Node.js 20 or newer is missing: install it" >&2; exit 1; }
+node -e 'process.exit(parseInt(process.version.slice(1)) < 26 ? 1 : 0)' 2>/dev/null || { echo "Node.js 26 or newer is missing: install it" >&2; exit 1; }
 CHROMIUM=${CHROMIUM:-$(command -v chromium || command -v chromium-browser || command -v google-chrome || true)}
 if [ -z "$CHROMIUM" ]; then
   [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || { echo "Chromium is missing: install it, or name it in CHROMIUM" >&2; exit 1; }

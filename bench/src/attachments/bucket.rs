@@ -12,7 +12,7 @@ use futures::{future::try_join_all, stream};
 use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use rand::RngCore;
+use rand::Rng;
 use sha2::{Digest, Sha256};
 use testbed::{
     Cluster, ClusterOptions,
@@ -101,7 +101,7 @@ pub(super) async fn memory(dir: &Path, transfers: u8) -> anyhow::Result<Figures>
     let (gateway, common) = (&cluster.gateways()[0], Bytes::from(noise()).slice(1..));
     let (hasher, mut people) = (Sha256::new_with_prefix(&common), Vec::new());
     for last in 0..transfers {
-        let hash = format!("{:x}", hasher.clone().chain_update([last]).finalize());
+        let hash = hex::encode(hasher.clone().chain_update([last]).finalize());
         people.push((Caller::new(&cluster, gateway, &format!("person-{last}"))?, hash, last));
     }
     let id = gateway.service().id().context("the gateway has ended")?;

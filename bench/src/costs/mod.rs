@@ -248,7 +248,7 @@ fn by_size(figures: &[Figure]) -> Vec<Line> {
 
 fn table(figures: &[Figure]) -> Table {
     let mut table = Table::new();
-    table.load_preset(ASCII_MARKDOWN).set_header(["row", "kind", "members", "measure", "value"]);
+    table.load_style(ASCII_MARKDOWN).set_header(["row", "kind", "members", "measure", "value"]);
     for Figure { row, kind, members, measure, value, min, max } in figures {
         let digits = if value.abs() < 100.0 { 2 } else { 0 };
         let spread = if min < max { format!(" ({min:.digits$} to {max:.digits$})") } else { String::new() };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use concordat_proto::gateway::v1::SubmitRequest;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::task::spawn_blocking;
 

@@ -17,7 +17,7 @@ use std::{
 use anyhow::ensure;
 use bytes::Bytes;
 use clap::Args;
-use rand::{RngCore, SeedableRng, seq::SliceRandom};
+use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use serde::Serialize;
 

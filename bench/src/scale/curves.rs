@@ -23,7 +23,7 @@ use futures::{
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use prost::Message;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use testbed::{Cluster, ClusterOptions};
 use tokio::{

@@ -252,7 +252,7 @@ impl Point {
     /// All points, curve by curve.
     pub(super) fn table(points: &[Self]) -> Table {
         let mut table = Table::new();
-        table.load_preset(ASCII_MARKDOWN).set_header(["of", "size", "measure", "value", "expected growth"]);
+        table.load_style(ASCII_MARKDOWN).set_header(["of", "size", "measure", "value", "expected growth"]);
         let mut curves: Vec<(&str, &str)> = Vec::new();
         for point in points {
             if !curves.contains(&(point.of, point.measure)) {

@@ -10,7 +10,7 @@ use async_nats::jetstream::{
     stream::{Config, External, Source, Stream, StreamConsumerSource},
 };
 use links::Cut;
-use rand::RngCore;
+use rand::Rng;
 use testbed::{Ports, ship::Line, wait::eventually};
 
 use super::{

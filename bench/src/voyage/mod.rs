@@ -214,7 +214,7 @@ impl Options {
 
 fn table(figures: &[Figure]) -> Table {
     let mut table = Table::new();
-    table.load_preset(ASCII_MARKDOWN).set_header(["row", "what", "figure"]);
+    table.load_style(ASCII_MARKDOWN).set_header(["row", "what", "figure"]);
     for Figure { row, what, value } in figures {
         table.add_row([format!("{row:?}"), what.clone(), format!("{value:.2}")]);
     }

@@ -2,7 +2,7 @@
 
 use std::ffi::c_long;
 
-use libmimalloc_sys::{mi_option_set_default, mi_option_t};
+use libmimalloc_sys::{mi_option_purge_delay, mi_option_set_default};
 pub use mimalloc::MiMalloc;
 
 /// How long pages without anything in them are kept, in milliseconds. mimalloc keeps them for a second. Entries are allocated by one thread
@@ -11,9 +11,6 @@ pub use mimalloc::MiMalloc;
 /// is a page fault (docs/internals/performance.md).
 const KEPT_MS: c_long = 50;
 
-/// `mi_option_purge_delay` of mimalloc's `mimalloc.h`, which the bindings do not name.
-const PURGE_DELAY: mi_option_t = 15;
-
 /// Makes mimalloc give unused pages back to the system soon, unless the environment says otherwise (`MIMALLOC_PURGE_DELAY`, in
 /// milliseconds). To be called before there are threads.
 pub fn give_back_soon() {
@@ -21,7 +18,7 @@ pub fn give_back_soon() {
     // SAFETY: this stores a number in mimalloc's table of options, whose length the option's number does not exceed, while no other thread
     // reads it.
     unsafe {
-        mi_option_set_default(PURGE_DELAY, KEPT_MS);
+        mi_option_set_default(mi_option_purge_delay, KEPT_MS);
     }
 }
 
@@ -35,7 +32,7 @@ mod tests {
     #[allow(unsafe_code)]
     fn the_option_is_the_one_that_is_meant() {
         // SAFETY: reads a number from mimalloc's table of options.
-        let get = || unsafe { mi_option_get(PURGE_DELAY) };
+        let get = || unsafe { mi_option_get(mi_option_purge_delay) };
         // The only option that is a second, in the version that is locked.
         assert_eq!(get(), 1000, "mimalloc's options are numbered anew, or MIMALLOC_PURGE_DELAY is set");
         give_back_soon();

@@ -84,14 +84,14 @@ pub const MAX_SIGNED_OUT_ENTRIES: usize = MAX_VALUE_BYTES / LISTED_ID_BYTES;
 
 /// Returns whether the value of the record [`SIGNED_OUT_KEY`] lists an entry.
 pub fn lists_entry(value: &[u8], entry: &EntryId) -> bool {
-    value.chunks_exact(LISTED_ID_BYTES).any(|listed| entry.0.starts_with(listed))
+    value.as_chunks::<LISTED_ID_BYTES>().0.iter().any(|listed| entry.0.starts_with(listed))
 }
 
 /// Returns that value with these entries added. The oldest ones make room.
 pub fn with_entries(value: &[u8], entries: &[EntryId]) -> Vec<u8> {
     let new =
         entries.iter().filter(|entry| !lists_entry(value, entry)).map(|entry| &entry.0[..LISTED_ID_BYTES]);
-    let all: Vec<_> = value.chunks_exact(LISTED_ID_BYTES).chain(new).collect();
+    let all: Vec<_> = value.as_chunks::<LISTED_ID_BYTES>().0.iter().map(|id| &id[..]).chain(new).collect();
     all[all.len().saturating_sub(MAX_SIGNED_OUT_ENTRIES)..].concat()
 }
 

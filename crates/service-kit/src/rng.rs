@@ -1,11 +1,12 @@
 //! Randomness, passed in: seeded from the operating system in a real process, from a number in tests and simulations.
 
 use std::{
+    convert::Infallible,
     fmt,
     sync::{Arc, Mutex, PoisonError},
 };
 
-use rand::{Rng, RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng, RngExt, SeedableRng, TryRng, rngs::StdRng};
 
 /// A cryptographically strong source of random numbers that many parts of a process hold. Clones draw from the same stream.
 #[derive(Clone)]
@@ -14,7 +15,7 @@ pub struct Randomness(Arc<Mutex<StdRng>>);
 impl Randomness {
     /// Seeded by the operating system.
     pub fn from_os() -> Self {
-        Self::new(StdRng::from_os_rng())
+        Self::new(rand::make_rng())
     }
 
     /// Deterministic for a seed. Never for a real deployment.
@@ -35,7 +36,7 @@ impl Randomness {
 
     /// A random number.
     pub fn u64(&self) -> u64 {
-        self.with(RngCore::next_u64)
+        self.with(Rng::next_u64)
     }
 
     /// A random number in `0..bound`; 0 if `bound` is 0.
@@ -60,17 +61,19 @@ impl fmt::Debug for Randomness {
     }
 }
 
-impl RngCore for Randomness {
-    fn next_u32(&mut self) -> u32 {
-        self.with(RngCore::next_u32)
+impl TryRng for Randomness {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        self.with(StdRng::try_next_u32)
     }
 
-    fn next_u64(&mut self) -> u64 {
-        self.u64()
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        self.with(StdRng::try_next_u64)
     }
 
-    fn fill_bytes(&mut self, dest: &mut [u8]) {
-        self.with(|rng| rng.fill_bytes(dest));
+    fn try_fill_bytes(&mut self, dest: &mut [u8]) -> Result<(), Infallible> {
+        self.with(|rng| rng.try_fill_bytes(dest))
     }
 }
 

@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use digest_io::IoWrapper;
 use futures::TryStreamExt;
 use group_log::account;
 use parking_lot::Mutex;
@@ -174,10 +175,10 @@ fn append(path: &Path, offset: u64, data: &[u8]) -> io::Result<u64> {
 /// Copies a complete file to the spool, or deletes it if it has another hash. The parts stay until it is stored, so that a failure of the
 /// store does not make them cross an uplink again.
 fn take_if_matching(path: &Path, hash: &[u8], spool: &Path) -> io::Result<Option<TempPath>> {
-    let (mut file, mut hasher) = (File::open(path)?, Sha256::new());
+    let (mut file, mut hasher) = (File::open(path)?, IoWrapper(Sha256::new()));
     file.seek(SeekFrom::Start(HEADER_BYTES))?;
     io::copy(&mut file, &mut hasher)?;
-    if hasher.finalize()[..] != *hash {
+    if hasher.0.finalize()[..] != *hash {
         return unless_missing(fs::remove_file(path)).map(|_| None);
     }
     fs::create_dir_all(spool)?;

@@ -8,7 +8,7 @@ use http::Response;
 use http_body_util::Empty;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use p256::{SecretKey, elliptic_curve::sec1::ToEncodedPoint};
+use p256::{SecretKey, elliptic_curve::sec1::ToSec1Point};
 use service_kit::clock::SystemClock;
 use tempfile::NamedTempFile;
 use tokio::{
@@ -82,7 +82,7 @@ impl Service {
     }
 
     fn at(&self, path: &str) -> PushSubscription {
-        let key = SecretKey::from_slice(&[7; 32]).unwrap().public_key().to_encoded_point(false);
+        let key = SecretKey::from_slice(&[7; 32]).unwrap().public_key().to_sec1_point(false);
         PushSubscription {
             endpoint: format!("https://{}{path}", self.host()),
             public_key: Bytes::copy_from_slice(key.as_bytes()),

@@ -8,7 +8,7 @@ use aes_gcm::{
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use concordat_proto::push::{PAYLOAD_FORMAT, TOPIC_BYTES};
 use hkdf::Hkdf;
-use p256::{PublicKey, SecretKey, ecdh::diffie_hellman, elliptic_curve::sec1::ToEncodedPoint};
+use p256::{PublicKey, SecretKey, ecdh::diffie_hellman, elliptic_curve::sec1::ToSec1Point};
 use service_kit::rng::Randomness;
 use sha2::Sha256;
 
@@ -51,7 +51,7 @@ pub(super) fn seal(payload: &[u8], device: &[u8], auth: &[u8], rng: &Randomness)
 pub(super) fn seal_topic(topic: &[u8], key: &[u8], nonce: [u8; 12]) -> Option<String> {
     let topic: [u8; TOPIC_BYTES] = topic.try_into().unwrap_or_default();
     let payload = Payload { msg: &topic, aad: &[PAYLOAD_FORMAT] };
-    let sealed = Aes128Gcm::new_from_slice(key).ok()?.encrypt(Nonce::from_slice(&nonce), payload).ok()?;
+    let sealed = Aes128Gcm::new_from_slice(key).ok()?.encrypt(&Nonce::from(nonce), payload).ok()?;
     Some(URL_SAFE_NO_PAD.encode([&[PAYLOAD_FORMAT][..], &nonce, &sealed].concat()))
 }
 
@@ -62,16 +62,14 @@ fn seal_with(
     ours: &SecretKey,
     salt: [u8; 16],
 ) -> Result<Vec<u8>, NoKey> {
-    let ours_public = ours.public_key().to_encoded_point(false);
+    let ours_public = ours.public_key().to_sec1_point(false);
     let shared = diffie_hellman(ours.to_nonzero_scalar(), device.as_affine());
-    let info =
-        [b"WebPush: info\0", device.to_encoded_point(false).as_bytes(), ours_public.as_bytes()].concat();
+    let info = [b"WebPush: info\0", device.to_sec1_point(false).as_bytes(), ours_public.as_bytes()].concat();
     let secret: [u8; 32] = expand(auth, shared.raw_secret_bytes(), &info)?;
     let key: [u8; 16] = expand(&salt, &secret, b"Content-Encoding: aes128gcm\0")?;
     let nonce: [u8; 12] = expand(&salt, &secret, b"Content-Encoding: nonce\0")?;
     let record = [payload, &[LAST]].concat();
-    let sealed =
-        Aes128Gcm::new(&key.into()).encrypt(Nonce::from_slice(&nonce), &record[..]).map_err(|_| NoKey)?;
+    let sealed = Aes128Gcm::new(&key.into()).encrypt(&Nonce::from(nonce), &record[..]).map_err(|_| NoKey)?;
     let mut message = Vec::with_capacity(21 + 65 + sealed.len());
     message.extend_from_slice(&salt);
     message.extend_from_slice(&RECORD_BYTES.to_be_bytes());
@@ -112,7 +110,7 @@ mod tests {
     #[test]
     fn two_messages_differ_and_are_equally_long() {
         let rng = Randomness::from_seed(7);
-        let device = SecretKey::from_slice(&[3; 32]).expect("a key").public_key().to_encoded_point(false);
+        let device = SecretKey::from_slice(&[3; 32]).expect("a key").public_key().to_sec1_point(false);
         let seal = || seal(WAKE_UP, device.as_bytes(), &[5; 16], &rng).expect("sealed");
         let (one, other) = (seal(), seal());
         assert_eq!(one.len(), other.len());

@@ -8,7 +8,7 @@ use http::{HeaderValue, Uri};
 use p256::{
     SecretKey,
     ecdsa::{Signature, SigningKey, signature::Signer},
-    elliptic_curve::sec1::ToEncodedPoint,
+    elliptic_curve::sec1::ToSec1Point,
     pkcs8::DecodePrivateKey,
 };
 use parking_lot::Mutex;
@@ -58,7 +58,7 @@ impl Vapid {
     }
 
     fn new(key: &SecretKey, contact: &str) -> Self {
-        let public_key = Bytes::copy_from_slice(key.public_key().to_encoded_point(false).as_bytes());
+        let public_key = Bytes::copy_from_slice(key.public_key().to_sec1_point(false).as_bytes());
         Self { key: key.into(), public_key, contact: contact.to_owned(), signed: Mutex::default() }
     }
 

@@ -12,7 +12,7 @@ use concordat_proto::{
     },
     raft::v1::{self as raft, peers_client::PeersClient},
 };
-use rand::{RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 use service_kit::status::reason;
 use tonic::{Code, Status};
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `build.sh FOLDER` builds the AAR for phones and emulators, checks it, and puts it into the Maven repository FOLDER/concordat-android.
-# Needs the NDK in ANDROID_NDK_HOME, rustup, Python 3.10, and Maven with a JDK.
+# Needs the NDK in ANDROID_NDK_HOME, rustup, Python 3.15, and Maven with a JDK.
 set -euo pipefail
 tools=$(echo "${ANDROID_NDK_HOME:?set it to the folder of the Android NDK}"/toolchains/llvm/prebuilt/*/bin)
 [ -x "$tools/clang" ] || { echo "$ANDROID_NDK_HOME is not an Android NDK" >&2; exit 1; }

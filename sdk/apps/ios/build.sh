@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `build.sh FOLDER` builds the Swift package FOLDER/concordat-ios, with an XCFramework for phones and simulators, and checks it.
-# Needs a Mac with Xcode 16 or newer, rustup and Python 3.10.
+# Needs a Mac with Xcode 16 or newer, rustup and Python 3.15.
 set -euo pipefail
 xcrun --sdk iphoneos --show-sdk-path >/dev/null 2>&1 || { echo "The XCFramework needs a Mac with Xcode and its SDK for iOS" >&2; exit 1; }
 out=$(mkdir -p "${1:?which folder?}" && realpath "$1")

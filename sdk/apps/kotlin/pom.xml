@@ -9,7 +9,10 @@
   </licenses>
 
   <properties>
-    <kotlin.version>2.4.21</kotlin.version>
+    <kotlin.version>2.5.0</kotlin.version>
+    <!-- Android gets the same classes. An app also cannot inline functions, such as `use`, that are compiled for a newer target than its own. -->
+    <kotlin.compiler.languageVersion>2.4</kotlin.compiler.languageVersion>
+    <kotlin.compiler.apiVersion>2.4</kotlin.compiler.apiVersion>
     <kotlin.compiler.jvmTarget>11</kotlin.compiler.jvmTarget>
     <!-- Nothing is left running. -->
     <kotlin.compiler.daemon>false</kotlin.compiler.daemon>
@@ -41,6 +44,21 @@
       <resource><directory>made/resources</directory></resource>
     </resources>
     <plugins>
+      <plugin>
+        <artifactId>maven-enforcer-plugin</artifactId>
+        <version>3.8.0</version>
+        <executions>
+          <execution>
+            <goals><goal>enforce</goal></goals>
+            <configuration>
+              <rules>
+                <requireJavaVersion><version>25</version></requireJavaVersion>
+                <requireMavenVersion><version>3.10</version></requireMavenVersion>
+              </rules>
+            </configuration>
+          </execution>
+        </executions>
+      </plugin>
       <plugin>
         <groupId>org.jetbrains.kotlin</groupId>
         <artifactId>kotlin-maven-plugin</artifactId>

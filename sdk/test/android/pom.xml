@@ -43,7 +43,7 @@
     <dependency>
       <groupId>org.robolectric</groupId>
       <artifactId>robolectric</artifactId>
-      <version>4.18.1</version>
+      <version>4.19</version>
     </dependency>
     <dependency>
       <groupId>org.robolectric</groupId>
@@ -64,6 +64,7 @@
       <plugin>
         <groupId>org.jetbrains.kotlin</groupId>
         <artifactId>kotlin-maven-plugin</artifactId>
+        <!-- The oldest Kotlin that the manual allows. -->
         <version>2.4.21</version>
         <executions>
           <execution><goals><goal>compile</goal></goals></execution>

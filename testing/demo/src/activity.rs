@@ -9,7 +9,7 @@ use std::{
 };
 
 use mls_client::{ClientId, Committed, Error, Status};
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::{select, task::JoinSet, time::sleep};
 use tokio_util::sync::CancellationToken;

@@ -8,7 +8,7 @@ use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, GroupId, GroupKind, GrpcTransport, Identity, NewGroup, Options,
     Randomness, Running, Security, Status, Store,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use service_kit::net::SharedNetwork;
 use testbed::{

@@ -22,7 +22,7 @@ use concordat_proto::{
 use group_log::GroupId;
 use ordering_service::{backup, config::Profile, status::status};
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use testbed::{
     cluster::Dialer,
     ordering::{self, OrderingClient},

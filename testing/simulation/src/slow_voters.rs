@@ -16,7 +16,7 @@ use futures::{StreamExt, future::try_join_all, stream};
 use group_log::GroupId;
 use ordering_service::config::Profile;
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use testbed::{ordering, seed};
 use tokio::time::{Instant, sleep, timeout};
 

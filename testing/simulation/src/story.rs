@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, thread, time::Du
 use futures::future::{BoxFuture, OptionFuture, ready, try_join_all};
 use mls_client::GroupKind;
 use ordering_service::config::Profile;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use testbed::{
     load::{Load, LoadOptions, Summaries},

@@ -11,7 +11,7 @@ use mls_client::{
         remote::Remote,
     },
 };
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use service_kit::{clock::SystemClock, net::SharedNetwork};
 use testbed::{

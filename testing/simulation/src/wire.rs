@@ -20,7 +20,7 @@ use std::{
 use bytes::{Buf, Bytes};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use service_kit::{
     limits::CONNECT_TIMEOUT,

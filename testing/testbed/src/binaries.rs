@@ -1,6 +1,9 @@
 //! Where the built binaries are.
 
-use std::{env, path::PathBuf};
+use std::{
+    env,
+    path::{Path, PathBuf},
+};
 
 /// A binary is not where the build puts it.
 #[derive(Debug, thiserror::Error)]
@@ -13,14 +16,21 @@ pub struct BinaryError {
     looked: Vec<PathBuf>,
 }
 
-/// Finds a binary of this workspace: in `CONCORDAT_BIN_DIR` if that is set, else beside the running program (tests run one folder
-/// below the binaries).
+/// Finds a binary of this workspace: in `CONCORDAT_BIN_DIR` if that is set, else beside the running program or, for a test, in the
+/// folder of its profile. Cargo puts tests in `PROFILE/build/PACKAGE/HASH/out`.
 pub fn find_binary(name: &str) -> Result<PathBuf, BinaryError> {
     let mut looked = Vec::new();
     if let Some(dir) = env::var_os("CONCORDAT_BIN_DIR") {
         looked.push(PathBuf::from(dir));
     } else if let Ok(this) = env::current_exe() {
-        looked.extend(this.ancestors().skip(1).take(2).map(PathBuf::from));
+        looked.extend(this.parent().map(PathBuf::from));
+        looked.extend(
+            this.ancestors()
+                .nth(4)
+                .filter(|dir| dir.ends_with("build"))
+                .and_then(Path::parent)
+                .map(PathBuf::from),
+        );
     }
     looked
         .iter()

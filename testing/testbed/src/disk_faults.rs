@@ -72,7 +72,7 @@ fn compile(dir: &Path) -> Result<PathBuf, Unavailable> {
     let (source, library) = (dir.join("disk_faults.c"), dir.join("libdisk_faults.so"));
     fs::write(&source, SOURCE).map_err(|error| Unavailable(error.to_string()))?;
     let compiled = Command::new("cc")
-        .args(["-shared", "-fPIC", "-O1", "-o"])
+        .args(["-std=gnu23", "-shared", "-fPIC", "-O1", "-o"])
         .args([&library, &source])
         .arg("-ldl")
         .output();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, Request, request::Builder};
 use http_body_util::{BodyExt, Full};
-use rand::RngCore;
+use rand::Rng;
 use service_kit::channel::Channel;
 use sha2::{Digest, Sha256};
 use tonic::{body::Body, codegen::Service};

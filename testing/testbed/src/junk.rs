@@ -1,7 +1,7 @@
 //! Bytes that no decent client sends.
 
 use bytes::{BufMut, Bytes};
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 /// The bad messages that are always tried.
 pub fn classics() -> Vec<Bytes> {
@@ -41,7 +41,7 @@ pub fn classics() -> Vec<Bytes> {
 
 /// Random bytes that look like a protobuf message: known field numbers, plausible types, wild values. Numbers are never small, so that
 /// nothing that exists is named by accident.
-pub fn plausible(rng: &mut impl RngCore, depth: u32) -> Bytes {
+pub fn plausible(rng: &mut impl Rng, depth: u32) -> Bytes {
     let mut message = Vec::new();
     for _ in 0..rng.random_range(0..6) {
         let field = rng.random_range(1..12u64);
@@ -77,7 +77,7 @@ fn put_bytes(field: u64, bytes: &[u8], message: &mut Vec<u8>) {
 }
 
 /// A good message with one thing wrong: cut off, a bit flipped, or with something behind it.
-pub fn spoiled(good: &[u8], rng: &mut impl RngCore) -> Bytes {
+pub fn spoiled(good: &[u8], rng: &mut impl Rng) -> Bytes {
     let mut message = good.to_vec();
     match rng.random_range(0..3) {
         0 => message.truncate(rng.random_range(0..=good.len())),

@@ -7,7 +7,7 @@ use std::{
     ops::Range,
 };
 
-use rand::Rng;
+use rand::RngExt;
 
 /// Below the range from which the kernel draws ports for outgoing connections: a restarted node finds its port free.
 const PORTS: Range<u16> = 10_000..30_000;

@@ -58,6 +58,7 @@ impl Results<'_> {
         });
         sheet.add("Bytes between regions per local commit", 0, |home| with.homes[home].far_bytes);
         sheet.add("Noise of that figure (bytes)", 0, |home| with.homes[home].far_bytes_noise);
+        #[expect(clippy::needless_range_loop, reason = "it indexes another list for each home")]
         for from in 0..map.regions() {
             sheet.add(&format!("Far commit from {}, p50 (ms)", self.title(from)), 1, |home| {
                 (home != from).then_some(with.homes[home].p50_ms[from])
@@ -112,6 +113,7 @@ impl Results<'_> {
     /// The figures behind the ratios of the summary.
     pub(super) fn details(&self) -> [Sheet; 2] {
         let (Self { map, without, with, .. }, mut sheet) = (self, self.by_region());
+        #[expect(clippy::needless_range_loop, reason = "it indexes another list for each home")]
         for from in 0..map.regions() {
             let name = self.title(from);
             sheet.add(&format!("Round trip from {name} (ms)"), 1, |home| self.round_trip_ms(home, from));

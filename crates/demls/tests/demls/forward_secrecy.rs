@@ -261,7 +261,7 @@ fn nothing_of_a_deleted_state_is_found_in_any_file() {
     let contains = |bytes: &[u8], piece: &[u8]| bytes.windows(piece.len()).any(|window| window == piece);
     let file = disk.bytes();
     let mut checked = 0;
-    for piece in gone.iter().flat_map(|body| body.chunks_exact(16)) {
+    for piece in gone.iter().flat_map(|body| body.as_chunks::<16>().0) {
         if !contains(&kept, piece) {
             assert!(!contains(&file, piece));
             checked += 1;

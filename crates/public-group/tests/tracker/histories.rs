@@ -1,7 +1,7 @@
 //! Seeded random histories, in which the tracker has to agree with the reference model and both oracles.
 
 use public_group::Suite;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::support::history::History;

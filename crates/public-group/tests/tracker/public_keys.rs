@@ -1,6 +1,6 @@
 //! Every place where a public key enters a group, with every kind of invalid key, in every cipher suite.
 
-use p256::elliptic_curve::sec1::ToEncodedPoint;
+use p256::elliptic_curve::sec1::ToSec1Point;
 use public_group::{
     Epoch, Invalid, PublicGroup, Suite,
     wire::{Message, PublicMessage},
@@ -19,8 +19,8 @@ fn invalid_keys(suite: Suite) -> Vec<Vec<u8>> {
     let valid = Key(suite, 1000).public();
     let mut keys = vec![Vec::new(), valid[1..].to_vec(), [&valid[..], &[0]].concat(), vec![0; valid.len()]];
     let compressed = match suite {
-        Suite::P256 => p256::PublicKey::from_sec1_bytes(&valid).unwrap().to_encoded_point(true).to_bytes(),
-        Suite::P384 => p384::PublicKey::from_sec1_bytes(&valid).unwrap().to_encoded_point(true).to_bytes(),
+        Suite::P256 => p256::PublicKey::from_sec1_bytes(&valid).unwrap().to_sec1_point(true).to_bytes(),
+        Suite::P384 => p384::PublicKey::from_sec1_bytes(&valid).unwrap().to_sec1_point(true).to_bytes(),
         _ => return keys,
     };
     let mut off_the_curve = valid;

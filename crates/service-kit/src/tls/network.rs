@@ -206,6 +206,7 @@ fn has_room(io: &Io, proof: ClientProof) -> bool {
 }
 
 /// A failure comes with the connection, if that is still usable.
+#[expect(clippy::result_large_err, reason = "the stream of a success is larger")]
 async fn handshake(
     io: Io,
     configs: &Configs,

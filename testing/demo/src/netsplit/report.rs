@@ -8,7 +8,7 @@ use crate::report::{table, verdict};
 /// Prints everything on stdout.
 pub(super) fn print(steps: &Steps, proofs: &[Proof], findings: &[String]) {
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED).set_header(["step", "took"]);
+    table.load_style(UTF8_FULL_CONDENSED).set_header(["step", "took"]);
     for (what, took) in &steps.took {
         table.add_row([*what, took.as_str()]);
     }

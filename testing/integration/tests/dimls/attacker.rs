@@ -65,8 +65,8 @@ fn a_copy_reads_on_until_the_next_round_and_nothing_afterwards() {
         world.members[number].replace(world.now).unwrap();
         world.settle();
     }
-    for number in 0..3 {
-        world.members[number].protect(format!("healed {number}").as_bytes()).unwrap();
+    for (number, member) in world.members[..3].iter_mut().enumerate() {
+        member.protect(format!("healed {number}").as_bytes()).unwrap();
     }
     world.settle();
     feed(&world, &mut attacker);

@@ -253,8 +253,8 @@ fn whoever_has_lost_one_send_group_is_back_in_minutes_and_not_dragged_out_of_the
             assert!(member.view().peers.iter().all(|peer| !peer.lost), "{:#?}", member.view());
         }
         assert!(world.all_taken_in(&[0, 1, 2, 3, 4]));
-        for number in 0..5 {
-            world.members[number].protect(b"all hear it").unwrap();
+        for member in &mut world.members[..5] {
+            member.protect(b"all hear it").unwrap();
         }
         world.settle();
         assert_eq!(world.read(reader).len(), 4);

@@ -36,16 +36,16 @@ fn messages_reach_everybody_and_updates_are_taken_in_by_all() {
 fn a_full_replacement_gives_everybody_a_new_leaf_and_nobody_is_left_behind() {
     let mut world = World::ready(4, policy());
     let now = world.now;
-    for number in 0..4 {
-        world.members[number].update(now).unwrap();
+    for member in &mut world.members {
+        member.update(now).unwrap();
     }
     world.settle();
     for number in 0..4 {
         world.members[number].replace(now).unwrap();
         world.settle();
     }
-    for number in 0..4 {
-        world.members[number].protect(format!("from {number}").as_bytes()).unwrap();
+    for (number, member) in world.members.iter_mut().enumerate() {
+        member.protect(format!("from {number}").as_bytes()).unwrap();
     }
     world.settle();
     for number in 0..4 {

@@ -15,10 +15,9 @@ use mls_gateway::{
     identity::{Authenticator, Caller, CertificateOrToken, Principal, TokenKeys, while_proven},
 };
 use rsa::{
-    RsaPrivateKey,
+    PrivateKey,
     pkcs1::EncodeRsaPrivateKey,
     pkcs8::{EncodePublicKey, LineEnding},
-    rand_core::OsRng,
 };
 use serde_json::{Value, json};
 use service_kit::{clock::ManualClock, tls::Role};
@@ -35,7 +34,7 @@ const LOOK: Duration = Duration::from_millis(20);
 pub struct Signer(EncodingKey, Algorithm);
 
 /// Made once: that takes a while.
-static RSA: LazyLock<RsaPrivateKey> = LazyLock::new(|| RsaPrivateKey::new(&mut OsRng, 2048).unwrap());
+static RSA: LazyLock<PrivateKey> = LazyLock::new(|| PrivateKey::new(&mut rand::rng(), 2048).unwrap());
 
 impl Signer {
     pub fn es256() -> Self {
@@ -48,7 +47,7 @@ impl Signer {
         Self::of_rsa(&RSA, Algorithm::RS256)
     }
 
-    fn of_rsa(key: &RsaPrivateKey, algorithm: Algorithm) -> Self {
+    fn of_rsa(key: &PrivateKey, algorithm: Algorithm) -> Self {
         Self(EncodingKey::from_rsa_der(key.to_pkcs1_der().unwrap().as_bytes()), algorithm)
     }
 
@@ -267,10 +266,10 @@ async fn rsa_keys_sign_with_the_algorithms_that_they_are_published_for() {
         );
     }
     let gateway = Gateway::with(&pem).unwrap();
-    let public_key_as_secret = Signer(EncodingKey::from_secret(pem.as_bytes()), Algorithm::HS256);
+    let public_key_as_secret = Signer(EncodingKey::from_secret(pem.as_bytes()).unwrap(), Algorithm::HS256);
     assert!(!gateway.takes(&public_key_as_secret.token(json!({}))));
     assert!(!gateway.takes(&rs256.token_with(json!({ "alg": "none" }), json!({}))));
-    let weak = Signer::of_rsa(&RsaPrivateKey::new(&mut OsRng, 1024).unwrap(), Algorithm::RS256);
+    let weak = Signer::of_rsa(&PrivateKey::new(&mut rand::rng(), 1024).unwrap(), Algorithm::RS256);
     assert!(Gateway::with(set([weak.key("k", "sig")])).is_err());
 }
 

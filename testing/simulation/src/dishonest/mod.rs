@@ -18,7 +18,7 @@ use mls_client::{
     Identity, NewGroup, Options, Randomness, Security, Store, Transport,
     transport::{Call, CallError},
 };
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use testbed::{seed, wait::eventually};
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 const NAMES: [&str; 6] = ["ann", "bob", "cid", "dee", "eve", "fay"];
@@ -82,7 +82,7 @@ impl Cast {
         let mut devices = vec![(Person(0), Some(Shore))];
         devices.extend(others.iter().map(|person| (*person, homes.choose(rng).copied())));
         devices.extend(others.choose(rng).map(|person| (*person, homes.choose(rng).copied())));
-        devices.extend(others.choose_multiple(rng, NEW_DEVICES).map(|person| (*person, None)));
+        devices.extend(others.sample(rng, NEW_DEVICES).map(|person| (*person, None)));
 
         let members_have_rights =
             [None, Some(true), Some(true), Some(false), Some(false)][rng.random_range(0..5)];

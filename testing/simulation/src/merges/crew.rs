@@ -246,8 +246,8 @@ impl<'h> Crew<'h> {
 
     fn member(&self, device: DeviceId) -> Option<(App, Group, Place)> {
         let Device { place, process, .. } = &self.devices[device.0];
-        Some((process.as_ref()?.0.clone(), self.group(device)?, (*place)?))
-            .filter(|_| self.shows_member(device))
+        let member = (process.as_ref()?.0.clone(), self.group(device)?, (*place)?);
+        self.shows_member(device).then_some(member)
     }
 
     async fn call(&mut self, author: DeviceId, change: Change) {

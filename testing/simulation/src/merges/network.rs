@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use group_log::{GroupId, View, fork::ForkState};
 use mls_gateway::{demls::RetentionConfig, store::GroupRows};
 use ordering_service::{config::Profile, storage::ShardReader};
-use rand::Rng;
+use rand::RngExt;
 use testbed::seed;
 use tokio::time::{sleep, timeout};
 

@@ -1,7 +1,7 @@
 //! Draws the steps of a history. They do not depend on how the run goes, so any of them can be left out.
 
 use group_log::roles::Role;
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use testbed::seed;
 

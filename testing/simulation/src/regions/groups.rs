@@ -11,7 +11,7 @@ use concordat_proto::{
 use futures::future::{join_all, try_join_all};
 use group_log::{EntryKind, GroupId};
 use mls_client::CallError;
-use rand::Rng;
+use rand::RngExt;
 use testbed::{
     history::ContentKey,
     mls_bytes::{adding, group_info},

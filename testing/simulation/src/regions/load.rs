@@ -16,7 +16,7 @@ use concordat_proto::{
 use group_log::{Accepted, ChainHash, Entry, EntryKind, GroupId};
 use mls_client::CallError;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use testbed::{
     check::{FinalLogs, check},

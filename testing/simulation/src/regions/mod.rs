@@ -24,7 +24,7 @@ use anyhow::Context;
 use concordat_proto::ordering::v1::Catalogue;
 use ordering_service::config::Profile;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use testbed::seed;
 use tokio::time::sleep;

@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use mls_client::GroupKind;
-use rand::{Rng, seq::SliceRandom};
+use rand::{RngExt, seq::SliceRandom};
 use testbed::seed;
 
 /// The regions' names, in the order of their sites.

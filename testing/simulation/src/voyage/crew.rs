@@ -8,7 +8,7 @@ use mls_client::{
     Randomness, Running, Security, Store, limits::MAX_BODY_BYTES,
 };
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use testbed::seed;
 use tokio::{task::JoinHandle, time::sleep};

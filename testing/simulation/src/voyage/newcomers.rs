@@ -8,7 +8,7 @@ use mls_client::{
     Client, ClientId, DEFAULT_CIPHERSUITE, Error, GroupId, GroupKind, GroupSetup, GrpcTransport, Identity,
     NewGroup, Notice, Options, Randomness, Right, Rights, Role, Running, Security, Status, Store,
 };
-use rand::Rng;
+use rand::RngExt;
 use testbed::{check::Views, seed};
 use tokio::time::{sleep, timeout};
 

@@ -23,7 +23,7 @@ use ordering_service::{
     storage::space::FreeSpace,
     types::NEWEST_RULES,
 };
-use rand::Rng;
+use rand::RngExt;
 use service_kit::{net::SharedNetwork, rng::Randomness};
 use testbed::seed;
 use tokio::runtime::Builder;

@@ -14,7 +14,7 @@ use openmls::prelude::{
 };
 use openmls_basic_credential::SignatureKeyPair;
 use openmls_rust_crypto::OpenMlsRustCrypto;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use crate::{

@@ -19,7 +19,7 @@ use concordat_proto::{
     log::v1::{GroupKind as WireKind, content::Content as WireContent},
 };
 use group_log::{Commit, Content, Create, EntryId, GroupId, GroupKind, Policy, StateId, hash};
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 use rand_chacha::ChaCha8Rng;
 use service_kit::{channel::Channel, status::reason};
 use tokio::time::{sleep, timeout};

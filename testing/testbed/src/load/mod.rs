@@ -17,7 +17,7 @@ use std::{
 };
 
 use group_log::GroupId;
-use rand::RngCore;
+use rand::Rng;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},

@@ -15,7 +15,7 @@ use concordat_proto::{
 };
 use group_log::{ChainHash, GroupId};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use service_kit::channel::Channel;
 use tokio::{

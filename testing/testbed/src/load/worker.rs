@@ -12,7 +12,7 @@ use bytes::Bytes;
 use group_log::{
     ClientId, Commit, Content, Create, EntryKind, GroupId, GroupKind, Policy, StateId, Submission,
 };
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use rand::Rng;
+use rand::RngExt;
 use testbed::{
     Cluster, ClusterOptions,
     cluster::Node,
@@ -23,7 +23,7 @@ enum Damage {
 }
 
 /// Damages the end of the newest file of a stopped node's log.
-fn damage(node: &Node, damage: Damage, rng: &mut impl Rng) {
+fn damage(node: &Node, damage: Damage, rng: &mut impl RngExt) {
     let files = fs::read_dir(node.data_dir().join("log")).unwrap().map(|file| file.unwrap().path());
     let segments = files.filter(|path| path.extension().is_some_and(|kind| kind == "segment"));
     // Their names are numbers of one length.

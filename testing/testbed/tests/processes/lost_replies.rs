@@ -8,7 +8,7 @@ use group_log::{
     ClientId, Commit, Content, Create, GroupId, GroupKind, Policy, StateId, Submission, limits::DEDUPE_WINDOW,
 };
 use prost::Message;
-use rand::RngCore;
+use rand::Rng;
 use service_kit::tls::Role;
 use testbed::{
     Cluster, ClusterOptions,

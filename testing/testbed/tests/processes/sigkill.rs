@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use testbed::{
     Cluster, ClusterOptions, Signal,
     load::{Load, LoadOptions},
@@ -34,7 +34,7 @@ async fn nothing_accepted_is_lost_or_doubled_when_nodes_are_killed_at_any_moment
         let nodes = cluster.nodes();
         // Now and then two at once, which also takes the quorum away.
         let count = if rng.random_ratio(1, 5) { 2 } else { 1 };
-        let victims: Vec<_> = nodes.choose_multiple(&mut rng, count).collect();
+        let victims: Vec<_> = nodes.sample(&mut rng, count).collect();
         for victim in &victims {
             victim.service().kill().await.unwrap();
             kills += 1;

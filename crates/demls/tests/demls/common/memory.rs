@@ -33,8 +33,7 @@ impl Wanted {
     pub fn new<'a>(masked: impl IntoIterator<Item = &'a [u8; 32]>) -> Self {
         let mut wanted = Wanted { halves: HashMap::new(), begins: vec![false; 1 << 16] };
         for (number, secret) in masked.into_iter().enumerate() {
-            for half in secret.chunks_exact(HALF) {
-                let half: [u8; HALF] = half.try_into().unwrap();
+            for &half in secret.as_chunks::<HALF>().0 {
                 wanted.begins[usize::from(u16::from_le_bytes([half[0], half[1]]))] = true;
                 wanted.halves.insert(half, number);
             }

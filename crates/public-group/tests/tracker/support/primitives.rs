@@ -1,7 +1,7 @@
 //! Encoding, hashing and signing for forged messages. None of it uses the crate under test.
 
 use ed25519_dalek::Signer as _;
-use p256::elliptic_curve::sec1::ToEncodedPoint;
+use p256::elliptic_curve::sec1::ToSec1Point;
 use public_group::Suite;
 use sha2::{Digest, Sha256, Sha384};
 use tls_codec::{Serialize, VLByteSlice};
@@ -47,13 +47,13 @@ impl Key {
             Suite::P256 => p256::SecretKey::from_slice(&self.secret())
                 .unwrap()
                 .public_key()
-                .to_encoded_point(false)
+                .to_sec1_point(false)
                 .as_bytes()
                 .to_vec(),
             Suite::P384 => p384::SecretKey::from_slice(&self.secret())
                 .unwrap()
                 .public_key()
-                .to_encoded_point(false)
+                .to_sec1_point(false)
                 .as_bytes()
                 .to_vec(),
             _ => self.ed25519().verifying_key().to_bytes().to_vec(),

@@ -157,7 +157,7 @@ fn take_all_marks(bytes: Bytes) -> Result<BTreeMap<ShardId, ShardMeta>, DecodeEr
         let committed = optional(fields.string("committed")?, decode_log_id)?;
         let purged = optional(fields.string("purged")?, decode_log_id)?;
         let is_forgotten = fields.flag("forgotten")?;
-        let forgotten = Some(fields.int("forgotten")?).filter(|_| is_forgotten);
+        let forgotten = is_forgotten.then_some(fields.int("forgotten")?);
         let generation = fields.int("generation")?;
         all.insert(shard, ShardMeta { vote, committed, purged, forgotten, generation });
     }

@@ -114,7 +114,7 @@ pub(super) fn decode(seal: &Seal, head: Bytes, file_bytes: u64) -> Result<Lists,
     for _ in 0..fields.count("shards", 4 + 1 + 8 + 4)? {
         let shard = fields.int32("shard")?;
         let is_cut = fields.flag("cut present")?;
-        let cut = Some(fields.int("cut")?).filter(|_| is_cut);
+        let cut = is_cut.then_some(fields.int("cut")?);
         let mut runs = Vec::new();
         for _ in 0..fields.count("runs", 8 + 4)? {
             let (first, slots) = (fields.int("first index")?, fields.int32("slots")?);

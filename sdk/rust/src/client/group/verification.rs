@@ -112,7 +112,12 @@ fn safety_number(keys: [(&[u8], &[u8]); 2]) -> String {
         let hash = named.chain_update(member).chain_update(key).finalize();
         let digits =
             |bytes: &[u8]| bytes.iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)) % 100_000;
-        hash.chunks_exact(5).map(|bytes| format!("{:05}", digits(bytes))).collect::<Vec<_>>().join(" ")
+        hash.as_chunks::<5>()
+            .0
+            .iter()
+            .map(|bytes| format!("{:05}", digits(bytes)))
+            .collect::<Vec<_>>()
+            .join(" ")
     });
     halves.sort();
     halves.join(" ")

@@ -177,7 +177,7 @@ fn committed(
     branch_entries::forget_body(work.db, &work.group, &made.id)?;
     work.leave_behind(&head)?;
     resolve_pending(work, state, at, entry.seq, &author);
-    let after = work.roster(Some(state).filter(|_| taken == Taken::Held))?;
+    let after = work.roster((taken == Taken::Held).then_some(state))?;
     let gone = before.iter().zip(&after).flat_map(|((before, _), after)| &before.ids() - &after.ids());
     let gone = Vec::from_iter(gone);
     let removed = if gone.is_empty() { Vec::new() } else { work.note_departures(&gone, message, at.epoch)? };

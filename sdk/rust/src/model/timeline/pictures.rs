@@ -75,7 +75,7 @@ mod tests {
             sent.add_to(&mut content, "00");
             assert_eq!(
                 Layout::of(&Content::decode(&content.encode()).unwrap(), "00"),
-                Some(good).filter(|_| sent == good)
+                (sent == good).then_some(good)
             );
         }
     }

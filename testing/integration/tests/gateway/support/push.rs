@@ -20,7 +20,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use mls_gateway::wakeups::{PushHosts, WakeupParts};
-use p256::{SecretKey, elliptic_curve::sec1::ToEncodedPoint};
+use p256::{SecretKey, elliptic_curve::sec1::ToSec1Point};
 use service_kit::{
     clock::SystemClock,
     net::tcp_network,
@@ -107,7 +107,7 @@ impl PushService {
 
     /// Where a device can be woken.
     pub fn subscription(&self, place: &str) -> PushSubscription {
-        let key = SecretKey::from_slice(&[7; 32]).unwrap().public_key().to_encoded_point(false);
+        let key = SecretKey::from_slice(&[7; 32]).unwrap().public_key().to_sec1_point(false);
         PushSubscription {
             endpoint: format!("https://{}/{place}", self.host),
             public_key: Bytes::copy_from_slice(key.as_bytes()),

@@ -46,7 +46,9 @@ fn what_is_deleted_at_stable_is_really_gone_from_the_file() {
         let file = file("cy");
         // No epoch name, handle, init secret or punctured path of any of those states.
         assert!(
-            keys.iter().flat_map(|keys| keys.chunks_exact(32).skip(1)).all(|part| !contains(&file, part))
+            keys.iter()
+                .flat_map(|keys| keys.as_chunks::<32>().0.iter().skip(1))
+                .all(|part| !contains(&file, part))
         );
         // Nor anything of them that neither the state which is kept nor a KeyPackage has in common: all describe the same client.
         let gone: Vec<_> =

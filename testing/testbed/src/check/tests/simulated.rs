@@ -6,7 +6,7 @@ use bytes::Bytes;
 use group_log::{
     ClientId, Commit, Content, Create, Decision, GroupId, GroupKind, MemoryLog, Policy, StateId, Submission,
 };
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 
 use crate::{
     check::FinalLogs,
