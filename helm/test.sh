@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 all=no
-[[ ${1:-} == --all || -n ${CI:-} ]] && all=yes
+[[ ${1:-} == --all || -n ${CI:-}${CONCORDAT_ALL_CHECKS:-} ]] && all=yes
 tools=$(../scripts/chart-tools.sh --print)
 PATH=$tools:$PATH
 kubernetes=1.34
