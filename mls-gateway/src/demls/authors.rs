@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use group_log::{
     Content,
     fork::BranchEntry,
-    membership::{Due, Leaf, Life, Route, Tree, due_leaves},
+    membership::{Due, Life, Route, Tree, due_leaves},
     merge::{AuthorDevice, SignedStatement},
 };
 
@@ -60,30 +61,23 @@ impl Group {
         Ok(device)
     }
 
-    /// Whether a decision is by a device that a branch has added, and that the directory confirms. If a member has carried that branch
-    /// elsewhere before this site has reported the device, the log has removed its leaf as unproven.
-    pub(super) async fn confirms_author(
+    /// The key of a decision's author, which a site has the directory confirm. The log may have removed that leaf without a decision, if a
+    /// member has carried the branch's results elsewhere before the site has reported it.
+    pub(super) async fn key_to_confirm(
         self: &Arc<Self>,
-        directory: &Directory,
         entry: &BranchEntry,
-    ) -> Result<bool, GatewayError> {
+    ) -> Result<Option<Bytes>, GatewayError> {
         let message = match &entry.content {
             Content::Commit(commit) if entry.facts.author.is_some() => &commit.message,
             Content::Proposal { message } => message,
-            _ => return Ok(false),
+            _ => return Ok(None),
         };
         let decides = SignedStatement::of(message).is_some_and(|signed| !signed.statement.acts.is_empty());
         let signer = Outline::of(message).and_then(|outline| outline.sender);
-        let Some(index) = signer.filter(|_| decides && self.is_site()) else { return Ok(false) };
+        let Some(index) = signer.filter(|_| decides && self.is_site()) else { return Ok(None) };
         let state = self.membership_for(Route::Recorded, &entry.parent, Some(index)).await?;
-        let Tree::Known(leaves) = &state.tree else { return Ok(false) };
-        let is_unconfirmed = |leaf: &&Leaf| {
-            leaf.client.as_ref() == Some(&entry.author)
-                && leaf.stamp.is_some_and(|of| of.generation.is_none())
-        };
-        match leaves.get(&index).filter(is_unconfirmed) {
-            Some(leaf) => directory.is_current_key(&entry.author, &leaf.key).await,
-            None => Ok(false),
-        }
+        let Tree::Known(mut leaves) = state.tree else { return Ok(None) };
+        let leaf = leaves.remove(&index).filter(|leaf| leaf.client.as_ref() == Some(&entry.author));
+        Ok(leaf.map(|leaf| leaf.key))
     }
 }

@@ -293,6 +293,7 @@ impl Lane<'_> {
         complete: bool,
     ) -> Result<Vec<wire::Command>, GatewayError> {
         let (mut judged, mut devices, mut lists) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        let mut confirmed = BTreeMap::new();
         for entry in entries {
             let mut facts = self.group.reported_facts(self.directory, &entry).await?;
             let sender = (entry.content.kind() == EntryKind::Application)
@@ -312,7 +313,11 @@ impl Lane<'_> {
                 }
             }
             if let (AuthorDevice::Unknown, Some(directory)) = (device, self.directory)
-                && self.group.confirms_author(directory, &entry).await?
+                && let Some(key) = self.group.key_to_confirm(&entry).await?
+                && *match confirmed.entry((entry.author.clone(), key.clone())) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => new.insert(directory.is_current_key(&entry.author, &key).await?),
+                }
             {
                 device = AuthorDevice::Current;
             }

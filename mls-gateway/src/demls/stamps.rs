@@ -3,12 +3,15 @@
 //! Entries of the log carry what they change about stamps, and each gateway keeps the stamps at the head of its copy. In any other
 //! state a leaf has the stamp that the same leaf has at the head. A leaf that the roster excludes is due in every state.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use concordat_proto::{convert, log::v1 as pb};
 use group_log::{
     ClientId, Content, EntryKind, StateId, View,
-    fork::{BranchEntry, ForkView, LeafId, Recorded},
+    fork::{BranchEntry, ForkView, LeafId, Recorded, SiteRules},
     membership::{
         Accounts, Change, Denial, Doors, Effect, Event, Evidence, Handshake, Leaf, LostRemovals, Mark,
         NoAccounts, Origin, Recipient, Route, Stamp, State, Stay, Tree,
@@ -48,10 +51,19 @@ impl Group {
         else {
             return Ok(State::with_members(0, members));
         };
-        let (head, stamps, owed) = {
-            // The three change together.
-            let _core = self.core.lock().await;
-            (self.rows.head()?.map(|head| head.state_id), self.rows.stamps()?, self.rows.fork()?.owed)
+        let (head, stamps, owed, pending) = {
+            // These change together.
+            let core = self.core.lock().await;
+            let pending = match route == Route::Submitted && self.is_site() {
+                true => SiteRules::pending_removals(&core.tree, &self.rows, at)?,
+                false => BTreeSet::new(),
+            };
+            (
+                self.rows.head()?.map(|head| head.state_id),
+                self.rows.stamps()?,
+                self.rows.fork()?.owed,
+                pending,
+            )
         };
         let here = self.rows.leaves(at)?;
         let at_head =
@@ -72,7 +84,8 @@ impl Group {
                 }
                 _ => stamp_of(&stamps, *index, leaf.client.as_ref()),
             };
-            binding.iter().for_each(|roster| apply_roster(roster, route, *index, leaf));
+            let is_pending = id.is_some_and(|id| pending.contains(&id));
+            binding.iter().for_each(|roster| apply_roster(roster, route, *index, leaf, is_pending));
         }
         let mut state = State::with_members(epoch, members);
         (state.tree, state.roles, state.merged) = (Tree::Known(leaves), roles, roster);
@@ -213,10 +226,12 @@ impl Group {
 }
 
 /// Makes a leaf due if the roster excludes it. If only the cluster demands its removal, it keeps its owner's place until a repair.
-fn apply_roster(roster: &Replica, route: Route, index: u32, leaf: &mut Leaf) {
+/// A [pending](SiteRules::pending_removals) removal that the roster has no opinion on, such as that of a revoked device, counts as owed.
+fn apply_roster(roster: &Replica, route: Route, index: u32, leaf: &mut Leaf, is_pending: bool) {
     let Some(device) = leaf.client.clone().map(|client| Device::with_key(client, &leaf.key)) else { return };
     let (is_excluded, stays) =
         (roster.excludes(&device), roster.roster().allows(&Register::Member(device.person().clone())));
+    leaf.is_owed |= is_pending && !is_excluded && !roster.awaited().contains(&device);
     let mark = match (is_excluded, leaf.is_owed) {
         (_, true) if stays => Mark::Superseded,
         (false, _) | (_, true) => return,

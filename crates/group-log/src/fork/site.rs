@@ -106,40 +106,57 @@ impl SiteRules {
         if !owed.is_subset(&branch.removed) {
             return Ok(Err(BranchRefusal::RemoveFirst { owed: owed.into_iter().collect() }.into()));
         }
-        for (commit, removal) in tree.commits() {
-            let is_elsewhere = !removal.facts.removes.is_empty() && !branch.commits.contains(commit);
-            if !is_elsewhere || view.recorded(commit)?.is_some() {
-                continue;
-            }
-            if let Some(before) = Branch::to(tree, view, &removal.parent)?
-                && (before.anchor == entry.parent || before.commits.contains(&entry.parent.into()))
-            {
-                // Unless the log has left that branch behind, the sender only has to read on.
-                if view.commit_ending(before.anchor_epoch)?.is_none() {
-                    return Ok(Err(BranchRefusal::NotALeaf { child: *commit }.into()));
+        for (commit, removal) in branch.missed_removals(tree, view, &entry.parent)? {
+            match removal {
+                Missed::Ahead => return Ok(Err(BranchRefusal::NotALeaf { child: commit }.into())),
+                Missed::Elsewhere(leaves) if !leaves.is_empty() && !undone.contains(&commit) => {
+                    return Ok(Err(SiteRefusal::RemovalPending { commit }));
                 }
-            }
-            if !undone.contains(commit) && would_be_owed(view, removal, &branch.removed)? {
-                return Ok(Err(SiteRefusal::RemovalPending { commit: *commit }));
+                Missed::Elsewhere(_) => {}
             }
         }
         Ok(Ok(()))
     }
+
+    /// Returns the leaves for which a message in `state` gets [`SiteRefusal::RemovalPending`]. The site has to let
+    /// any member remove them, or those without the permission could not send.
+    pub fn pending_removals<V: ForkView>(
+        tree: &BranchTree,
+        view: &V,
+        state: &StateId,
+    ) -> Result<BTreeSet<LeafId>, ReadError<V::Error>> {
+        let Some(branch) = Branch::to(tree, view, state)? else { return Ok(BTreeSet::new()) };
+        let missed = branch.missed_removals(tree, view, state)?.into_iter();
+        Ok(missed
+            .flat_map(|(_, removal)| match removal {
+                Missed::Ahead => BTreeSet::new(),
+                Missed::Elsewhere(leaves) => leaves,
+            })
+            .collect())
+    }
 }
 
-/// Whether the group will owe a removal if this commit loses, other than of the `removed` leaves.
+/// An undecided commit that removes leaves, and that a state does not build on.
+enum Missed {
+    /// It follows the state, so a sender only has to read on.
+    Ahead,
+    /// It is on another branch. If it loses, the group owes the removal of these leaves of the state.
+    Elsewhere(BTreeSet<LeafId>),
+}
+
+/// The leaves whose removal the group will owe if this commit loses, other than the `removed` ones.
 fn would_be_owed<V: ForkView>(
     view: &V,
     commit: &BranchEntry,
     removed: &BTreeSet<LeafId>,
-) -> Result<bool, V::Error> {
-    let Some(author) = commit.facts.author else { return Ok(false) };
-    for leaf in commit.facts.removes.iter().filter(|leaf| !removed.contains(leaf)) {
-        if view.is_member(leaf)? {
-            return view.is_member(&author);
+) -> Result<BTreeSet<LeafId>, V::Error> {
+    let mut owed = BTreeSet::new();
+    if commit.facts.author.map_or(Ok(false), |author| view.is_member(&author))? {
+        for leaf in commit.facts.removes.iter().filter(|leaf| !removed.contains(leaf)) {
+            owed.extend(view.is_member(leaf)?.then_some(*leaf));
         }
     }
-    Ok(false)
+    Ok(owed)
 }
 
 /// The way from the log to a state.
@@ -175,5 +192,31 @@ impl Branch {
             };
             return Ok(Some(Self { anchor, anchor_epoch, commits, removed }));
         }
+    }
+
+    /// `state` is the one that this branch leads to.
+    fn missed_removals<V: ForkView>(
+        &self,
+        tree: &BranchTree,
+        view: &V,
+        state: &StateId,
+    ) -> Result<Vec<(EntryId, Missed)>, ReadError<V::Error>> {
+        let mut missed = Vec::new();
+        for (commit, removal) in tree.commits() {
+            let is_missed = !removal.facts.removes.is_empty() && !self.commits.contains(commit);
+            if !is_missed || view.recorded(commit)?.is_some() {
+                continue;
+            }
+            // Unless the log has left that branch behind.
+            if let Some(before) = Branch::to(tree, view, &removal.parent)?
+                && (before.anchor == *state || before.commits.contains(&(*state).into()))
+                && view.commit_ending(before.anchor_epoch)?.is_none()
+            {
+                missed.push((*commit, Missed::Ahead));
+            } else {
+                missed.push((*commit, Missed::Elsewhere(would_be_owed(view, removal, &self.removed)?)));
+            }
+        }
+        Ok(missed)
     }
 }

@@ -127,6 +127,15 @@ impl Handshake {
         Handshake { is_commit: false, ..Handshake::stated(entry, parent, author, statement) }
     }
 
+    /// Returns the position of a [repair](Purpose::Repair). One that lists messages or decisions has a statement without acts.
+    pub fn repair_position(&self) -> Option<u64> {
+        match &self.purpose {
+            Purpose::Repair { position } => Some(*position),
+            Purpose::Decision { statement, .. } if statement.acts.is_empty() => Some(statement.seen.position),
+            _ => None,
+        }
+    }
+
     /// Returns what it decides.
     pub fn acts(&self) -> impl Iterator<Item = &Act> {
         let statement = match &self.purpose {

@@ -62,8 +62,8 @@ pub enum AuthorDevice {
     RetiredAfterwards = 1,
     /// The device was revoked elsewhere, so the commit does not count.
     Retired = 2,
-    /// The directory has confirmed the device's key, so the handshake counts even if the log has removed its leaf as unproven. That happens if
-    /// the leaf reaches the log before its site has reported the device.
+    /// The directory has confirmed the device's key, so the handshake counts even if the log has removed its leaf without a decision. That
+    /// happens if a member takes the leaf, or its removal, to another gateway before the site has reported.
     Current = 3,
 }
 
@@ -127,7 +127,7 @@ impl Replica {
         self.awaited.extend(returned);
         let waiting: BTreeSet<_> = self.awaited.iter().map(Device::person).collect();
         before.devices.retain(|of| staying.contains(of.person()) || !waiting.contains(of.person()));
-        if handshake.purpose == (Purpose::Repair { position: 0 }) {
+        if handshake.repair_position() == Some(0) {
             self.note_departures(seq, &mut before);
         }
         notices.extend(self.fold.roster.follow(position, &before, after));

@@ -198,6 +198,33 @@ fn of_the_adds_that_outsiders_propose_only_a_join_request_vouches_for_its_key() 
 }
 
 #[test]
+fn without_the_directory_an_add_is_accepted_from_its_author_but_not_as_an_upload() {
+    struct Unreachable;
+    impl Accounts for Unreachable {
+        fn life(&self, _: &ClientId, _: u64) -> Life {
+            Life::Current
+        }
+        fn generation(&self, _: &ClientId) -> Option<u64> {
+            Some(0)
+        }
+        fn check(&self, _: &KeyQuery) -> KeyCheck {
+            KeyCheck::Unreachable
+        }
+    }
+    let denial = |route, accounts: &dyn Accounts| {
+        let commit = Handshake::new(id("a"), route, true, Sender::Member, verified(0, &[], "d"));
+        match decide(&verified_group(), accounts, &Event::Handshake(commit)) {
+            Decision::Allow(_) => None,
+            Decision::Deny(denial) => Some(denial),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(denial(Route::Submitted, &Unreachable), None);
+    assert_eq!(denial(Route::Uploaded, &Unreachable), Some(Denial::KeyNotShown));
+    assert_eq!(denial(Route::Uploaded, &OneAccount), None);
+}
+
+#[test]
 fn a_successor_is_verified_only_if_its_own_tree_is() {
     let handshakes = |has_tree| allowed(&verified_group(), create("abc", has_tree)).roster.handshakes;
     assert_eq!([true, false].map(handshakes), [Handshakes::Verified, Handshakes::Undecided]);

@@ -237,6 +237,8 @@ impl<'a> Commit<'a> {
             }
             KeyCheck::Answered { .. } | KeyCheck::Blocked => Ownership::Refuted,
             _ if is_signer && is_uploaded => Ownership::Unknown,
+            // Only the site at which the device has signed in may know the key. If this gateway reported the leaf first, it would be unproven.
+            _ if is_uploaded => Ownership::Refuted,
             // In a partition members go on adding with the KeyPackages that they have. The leaf is checked when it is reported.
             _ => Ownership::Accepted(None),
         }

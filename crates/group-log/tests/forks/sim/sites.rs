@@ -1,7 +1,7 @@
 //! Gateways that are sites: they accept messages in every mode, report their queue part by part with the handshakes ahead, and
 //! acknowledge a promise once the entries from before it are recorded.
 
-use group_log::fork::{Answer, BranchEntry, Command, Mode, Report, ReportPart, SiteRules};
+use group_log::fork::{Answer, BranchEntry, Command, Mode, Report, ReportPart, SiteRefusal, SiteRules};
 
 use super::{
     acts::Act,
@@ -49,10 +49,17 @@ impl World {
             _ => None,
         });
         let rules = SiteRules::new(removal.map_or(0, |commit| self.epoch(commit)), 250);
-        rules
-            .admit(&gateway.tree, self.view_of(g), promised, &self.ents[index].entry)
-            .expect("in memory")
-            .is_ok()
+        let (view, entry) = (self.view_of(g), &self.ents[index].entry);
+        let admitted = rules.admit(&gateway.tree, view, promised, entry).expect("in memory");
+        if let Err(SiteRefusal::RemovalPending { commit }) = &admitted {
+            let pending = SiteRules::pending_removals(&gateway.tree, view, &entry.parent).expect("in memory");
+            let removes = &gateway.tree.get(commit).expect("a commit of the tree").facts.removes;
+            assert!(
+                removes.iter().any(|leaf| pending.contains(leaf)),
+                "a site demands a removal that it does not list"
+            );
+        }
+        admitted.is_ok()
     }
 
     /// A site must not accept a message that somebody can read whose removal it knows to be certain or pending.

@@ -262,3 +262,23 @@ fn the_standing_of_an_author_follows_the_roster_before_any_repair() {
         assert_eq!([standing(0, "dee", Flags::NAME), standing(1, "fay", Flags::NAME)], [Unknown; 2]);
     }
 }
+
+#[test]
+fn a_removal_that_overtakes_its_branch_takes_no_permission_whichever_form_the_repair_has() {
+    let with_lists = SignedStatement { statement: Statement::default(), signature: Bytes::new() };
+    for repair in [Flags::default().encode_repair(0), with_lists.authenticated_data(&[])] {
+        let mut ashore = Branch::new();
+        ashore.decide("ann", Act::Promote(person("cid")));
+        ashore.commit("cid", &repair, |tree| tree.devices.retain(|of| *of != device("ann")));
+        ashore.commit("eve", &Flags::default().encode_repair(3), |_| {});
+        let mut log = Replica::new(1, start());
+        ashore.record(&mut log, 2, true);
+
+        let mut aboard = Branch::new();
+        aboard.decide("ann", Act::Remove(person("dee")));
+        let (mut removal, _) = aboard.handshakes.remove(0);
+        removal.entry = EntryId([9; 32]);
+        assert_eq!(log.record(5, 1, &removal, Outcome::Lost(AuthorDevice::Current)), []);
+        assert!(log.excludes(&device("dee")));
+    }
+}

@@ -6,11 +6,7 @@
 use std::collections::BTreeSet;
 
 use concordat_proto::{convert::CUT_OFF, log::v1::Reason};
-use group_log::{
-    ClientId, EntryId, StateId,
-    merge::{Device, Purpose},
-    roles::Role,
-};
+use group_log::{ClientId, EntryId, StateId, merge::Device, roles::Role};
 use openmls::prelude::MlsGroup;
 use tonic::Code;
 
@@ -134,9 +130,9 @@ impl BranchWork<'_> {
     /// The devices that another branch has removed to carry out a decision which this client may not have read.
     fn removed_by_unread_decisions(&self) -> BTreeSet<&[u8]> {
         let is_unread = |position: u64| position == 0 || position > self.record.seq;
-        let repairs = self.undecided_handshakes().filter(
-            |handshake| matches!(handshake.purpose, Purpose::Repair { position } if is_unread(position)),
-        );
+        let repairs = self
+            .undecided_handshakes()
+            .filter(|handshake| handshake.repair_position().is_some_and(is_unread));
         let removed = repairs.flat_map(|repair| self.removals_in(repair.entry));
         removed.map(|removal| &removal.member.0[..]).collect()
     }
