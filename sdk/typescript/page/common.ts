@@ -55,7 +55,7 @@ export class CommonGroup {
   /** The first window creates the group, and the others join it. Without a quorum, a member has to invite them. */
   async enter(): Promise<void> {
     const name = this.#client.person
-    for (let isMissing = false; !this.group || this.group.status === "joining"; ) {
+    for (let isMissing = false; !this.group || this.group.status === "joining";) {
       this.needsInvitation = this.#site === "south" && (await loadCluster()).isCut
       redraw()
       if (this.needsInvitation) {

@@ -88,7 +88,7 @@ async function openEncrypted(plain: Change[], check: (client: Client) => Promise
 async function countIn(client: Client): Promise<number> {
   let count = 0
   for (const group of client.groups) {
-    for (let before: string | undefined, hasOlder = true; hasOlder; ) {
+    for (let before: string | undefined, hasOlder = true; hasOlder;) {
       const page = await group.timeline({ limit: 500, ...(before && { before }) })
       count += page.items.filter(({ text }) => text.startsWith("xylophone")).length
       before = page.items[0]?.id

@@ -299,7 +299,7 @@ test("a token that expires and is renewed is no problem, and the client stays on
   ann.on("problem", ({ error }) => seen.push(error.message))
   ann.on("connection", ({ state }) => seen.push(state))
   // Long enough for two tokens to expire.
-  for (const end = Date.now() + 12_000; Date.now() < end; ) await Promise.all([ann.once("message"), group.post("ping")])
+  for (const end = Date.now() + 12_000; Date.now() < end;) await Promise.all([ann.once("message"), group.post("ping")])
   assert.deepEqual(seen, [])
 })
 

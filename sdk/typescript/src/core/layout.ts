@@ -96,7 +96,7 @@ export function encodePatches(patches: Patch[]): Uint8Array {
 export function decodePatches(record: Uint8Array): Patch[] | undefined {
   const [view, patches] = [viewOf(record), [] as Patch[]]
   const placeAt = (at: number): Place => ({ page: view.getUint32(at), offset: view.getUint16(at + 4) })
-  for (let at = 0; at < record.length; ) {
+  for (let at = 0; at < record.length;) {
     const begin = at + PATCH_HEADER_BYTES
     if (begin > record.length) return undefined
     const [{ page, offset }, field] = [placeAt(at), view.getUint16(at + PLACE_BYTES)]

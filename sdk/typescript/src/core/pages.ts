@@ -164,7 +164,7 @@ export class Pages {
 }
 
 function eachPage(offset: number, length: number, visit: (number: number, begin: number, end: number, done: number) => void): void {
-  for (let done = 0; done < length; ) {
+  for (let done = 0; done < length;) {
     const begin = (offset + done) % PAGE_BYTES
     const end = Math.min(PAGE_BYTES, begin + length - done)
     visit(Math.floor((offset + done) / PAGE_BYTES), begin, end, done)

@@ -16,7 +16,7 @@ export function readAppended(path: string, stored: Buffer): Map<string, Uint8Arr
     throw new ConcordatError("STATE_UNKNOWN", `${path} is not the state of such a client, or was written by a newer version`)
   }
   const values = new Map<string, Uint8Array>()
-  for (let at = HEADER.length; at < stored.length; ) {
+  for (let at = HEADER.length; at < stored.length;) {
     const payload = recordAt(stored, at)
     // The last write did not end: nobody was told that it did.
     if (!payload && isTorn(stored, at)) break

@@ -275,6 +275,6 @@ export class IndexedFile {
 
   /** A write may end early without an error, as on a disk that is nearly full. */
   #write(bytes: Buffer, at: number): void {
-    for (let done = 0; done < bytes.length; ) done += writeSync(this.file.fd, bytes, done, bytes.length - done, at + done)
+    for (let done = 0; done < bytes.length;) done += writeSync(this.file.fd, bytes, done, bytes.length - done, at + done)
   }
 }

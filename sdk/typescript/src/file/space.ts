@@ -62,7 +62,7 @@ export class Space {
 
   /** The free extents before {@link end}. */
   *gaps(): Generator<Extent> {
-    for (let from = this.#buffer.indexOf(0); from >= 0; ) {
+    for (let from = this.#buffer.indexOf(0); from >= 0;) {
       const to = this.#buffer.indexOf(1, from)
       if (to < 0) return
       yield { at: from * UNIT_BYTES, length: (to - from) * UNIT_BYTES }

@@ -664,7 +664,7 @@ export class Group extends Lacking implements AnyGroup {
     await this.#sends.run(() =>
       this.#surviving(async () => {
         if (!this.#isCurrent) await this.#read()
-        for (let attempt = 0; attempt < ATTEMPTS; ) {
+        for (let attempt = 0; attempt < ATTEMPTS;) {
           const next = await this.#edit((draft) => encryptNext(draft, until))
           if (next === "nothing") return
           if (next === "finish first") {
@@ -717,7 +717,7 @@ export class Group extends Lacking implements AnyGroup {
 
   async #resyncLocked(): Promise<boolean> {
     const { gateway } = this.#client
-    for (const deadline = Date.now() + gateway.patienceMs; ; ) {
+    for (const deadline = Date.now() + gateway.patienceMs; ;) {
       try {
         return await this.#resyncIfNeeded()
       } catch (cause) {
