@@ -41,10 +41,15 @@ impl GroupDriver<'_> {
         state: StateId,
         refusal: &CallError,
     ) -> Result<bool, Error> {
-        if refusal.reason != Some(Reason::BranchGap)
-            || self.record()?.stands_in() != Some(state)
-            || self.offer([state.into()]).await?.missing.is_empty()
-        {
+        Ok(refusal.reason == Some(Reason::BranchGap)
+            && self.record()?.stands_in() == Some(state)
+            && self.check_gateway_behind().await?)
+    }
+
+    /// Asks whether the gateway lacks this client's state until a partition ends, and remembers the answer.
+    pub(super) async fn check_gateway_behind(&self) -> Result<bool, Error> {
+        let Some(state) = self.record()?.stands_in() else { return Ok(false) };
+        if self.offer([state.into()]).await?.missing.is_empty() {
             return Ok(false);
         }
         let is_behind = self.denies_upload(state).await? || self.read_branches().await? == Some(Mode::Forked);

@@ -112,6 +112,10 @@ impl GroupDriver<'_> {
             false => self.list_revoked(run, &wanted, wait).await?,
         };
         let is_listed = listed.is_some();
+        // A gateway lists nothing for a state that it lacks. No commit would be submitted, so no refusal would reveal that.
+        if !is_listed && !is_permitted && Box::pin(self.check_gateway_behind()).await? {
+            return Ok(Flow::Next);
+        }
         let Listed { revoked, new_devices, repeatable } = listed.unwrap_or_default();
         // Such a leaf holds its person's place until the new device is added.
         siblings.retain(|id| new_devices.iter().all(|new| person_of(&new.0) != person_of(id)));
