@@ -59,7 +59,7 @@ fn the_rare_histories_of_members_and_roles_keep_every_invariant() {
         3396, 3209, 3315, 3494, 3707, 3746, 3850, 3904, 3933, 3942, 4037, 4090, 4209, 4218, 4220, 4249, 5021,
         5032, 5260, 5294, 5201, 5502, 5531, 5596, 5755, 5811, 5867, 5883, 5908, 5916, 6089, 6445, 6511, 6614,
         6372, 6701, 6703, 6726, 6880, 6908, 7177, 7354, 7418, 7768, 8037, 8201, 8207, 8217, 8229, 8516,
-        10075, 10131, 10235, 10359, 10480, 10546, 10577,
+        10075, 10131, 10235, 10359, 10480, 10546,
     ];
     // This test ends last, and would leave the other processor idle for minutes.
     std::thread::scope(|scope| {
@@ -67,6 +67,12 @@ fn the_rare_histories_of_members_and_roles_keep_every_invariant() {
             scope.spawn(|| half.iter().copied().for_each(merges));
         }
     });
+}
+
+#[test]
+fn a_member_who_may_not_remove_sends_at_a_gateway_that_is_behind_and_has_a_removal() {
+    // Step 4 evicts that gateway.
+    keeps_every_invariant(&["--merges", "--seed", "10577", "--without", "4"]);
 }
 
 fn merges(seed: u64) {

@@ -63,10 +63,10 @@ impl Crew<'_> {
     }
 
     /// The group has come to rest after a step. A device that has asked to leave is a member until the log removes it.
-    pub(super) fn check_statuses(&self, label: &str, evicted: &[Place]) -> Vec<String> {
+    pub(super) fn check_statuses(&self, label: &str) -> Vec<String> {
         let mut faults = Vec::new();
         // Clients drop the changes of an evicted gateway until it has reported them.
-        for place in Place::ALL.into_iter().filter(|place| !evicted.contains(place)) {
+        for place in Place::ALL.into_iter().filter(|place| !self.evicted.contains(place)) {
             for device in self.running_at(place) {
                 let is_out =
                     self.ledger.at(place).is(Register::Presence(self.cast.owner(device)), Value::Out);

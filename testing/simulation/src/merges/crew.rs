@@ -38,6 +38,8 @@ pub(super) struct Crew<'h> {
     pub(super) posts: Vec<Post>,
     /// The places whose gateways have been registered for the group. No other can start a branch.
     pub(super) served: Vec<Place>,
+    /// The places whose gateways were evicted, and are still cut off.
+    pub(super) evicted: Vec<Place>,
     /// What was wrong with the answers to calls.
     pub(super) faults: Vec<String>,
 }
@@ -103,6 +105,7 @@ impl<'h> Crew<'h> {
             ledger: Ledger::new(cast),
             posts: Vec::new(),
             served: Vec::new(),
+            evicted: Vec::new(),
             faults: Vec::new(),
         };
         let homes = cast.devices().filter_map(|device| Some((device, cast.home(device)?)));
@@ -312,7 +315,9 @@ impl<'h> Crew<'h> {
             || matches!(&answer, Some(Err(error)) if error.reason == ErrorReason::Leaving)
             || (self.devices[author.0].has_moved
                 && (self.ledger.may_be_unable_to_remove(author, place)
-                    || self.ledger.may_be_unknown_at(author, place)))
+                    || self.ledger.may_be_unknown_at(author, place)
+                    // The eviction has let it delete the states that this gateway continues from.
+                    || self.evicted.contains(&place)))
             || (self.ledger.is_cut_off(place) && !self.served.contains(&place));
         if !is_accepted && is_in == Some(true) && !may_wait {
             let author = self.cast.name(author);
@@ -355,7 +360,9 @@ impl<'h> Crew<'h> {
     }
 
     /// The place is connected again, and has reported everything.
-    pub(super) fn note_heal(&mut self, place: Place, was_evicted: bool) {
+    pub(super) fn note_heal(&mut self, place: Place) {
+        let was_evicted = self.evicted.contains(&place);
+        self.evicted.retain(|other| *other != place);
         self.ledger.doubt_names(place, was_evicted, |device| self.devices[device.0].process.is_some());
         self.ledger.heal(place);
         for post in self.posts.iter_mut().filter(|post| post.place == place && !post.is_reported) {

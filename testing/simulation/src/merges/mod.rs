@@ -40,7 +40,6 @@ struct History<'h> {
     crews: [Crew<'h>; 2],
     /// The places that are connected.
     connected: Vec<Place>,
-    evicted: Vec<Place>,
     rotates_after_each_contact: bool,
 }
 
@@ -67,13 +66,8 @@ pub async fn run(seed: u64, without: &BTreeSet<usize>) -> anyhow::Result<String>
     let gather = |rotates| Box::pin(Crew::gather(&cast, &network.world, seed, rotates));
     let crews = tokio::try_join!(gather(true), gather(false))?.into();
     let connected = [&[Place::Shore][..], &cast.remote].concat();
-    let mut history = History {
-        network: &network,
-        crews,
-        connected,
-        evicted: Vec::new(),
-        rotates_after_each_contact: seed < MIXED_FROM_SEED,
-    };
+    let mut history =
+        History { network: &network, crews, connected, rotates_after_each_contact: seed < MIXED_FROM_SEED };
     history.await_registrations().await?;
     for (number, step) in steps {
         tracing::info!("step {number}: {step:?}");
@@ -138,7 +132,7 @@ impl History<'_> {
             }
             Step::Evict(place) if !is_connected(place) => {
                 self.network.evict(place).await?;
-                self.evicted.push(place);
+                self.crews.iter_mut().for_each(|crew| crew.evicted.push(place));
             }
             Step::Heal(place) if !is_connected(place) => {
                 // The place has this post only when its connection is back.
@@ -146,17 +140,16 @@ impl History<'_> {
                 self.network.mend(place);
                 self.connected.push(place);
                 self.settle(QUIET_AFTER_HEAL).await?;
-                self.crews.iter_mut().for_each(|crew| crew.note_heal(place, self.evicted.contains(&place)));
-                self.evicted.retain(|other| *other != place);
+                self.crews.iter_mut().for_each(|crew| crew.note_heal(place));
             }
             _ => {}
         }
         self.settle(QUIET).await?;
-        if self.crews.iter().any(|crew| !crew.check_statuses(label, &self.evicted).is_empty()) {
+        if self.crews.iter().any(|crew| !crew.check_statuses(label).is_empty()) {
             // An app that catches up at a disconnected gateway may be waiting for a call to time out.
             self.settle(QUIET_AFTER_HEAL).await?;
             for crew in &mut self.crews {
-                crew.faults.extend(crew.check_statuses(label, &self.evicted));
+                crew.faults.extend(crew.check_statuses(label));
             }
         }
         Ok(())
