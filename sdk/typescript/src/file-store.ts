@@ -20,6 +20,9 @@ const COPY_BYTES = 8 << 20
 /** A file that is empty or of format 1 is in memory until the first write. */
 type Values = IndexedFile | Map<string, Uint8Array>
 
+/** Keeps the stores alive until they are closed. Node.js ends the process if it collects the handle of an open file. */
+const unclosed = new Set<FileStore>()
+
 /** A {@link Store} in one file. Its calls fail for good once the file was deleted, replaced, or taken over by another client. */
 export class FileStore implements Store {
   readonly #path: string
@@ -40,6 +43,7 @@ export class FileStore implements Store {
   private constructor(path: string, claim: Claim) {
     this.#path = path
     this.#claim = claim
+    unclosed.add(this)
   }
 
   /** Opens the file, or makes it. Fails if another client uses it. */
@@ -214,6 +218,7 @@ export class FileStore implements Store {
   }
 
   async #release(): Promise<void> {
+    unclosed.delete(this)
     this.#isClosed = true
     try {
       const isCurrent = this.#values instanceof IndexedFile && formatOf(this.#values.file) === FORMAT

@@ -128,6 +128,17 @@ test("one client at a time uses a file; a dead one does not count", async () => 
   assert.deepEqual(await contents(path), {})
 })
 
+test("a store that the app has dropped without closing it does not end the process", async () => {
+  const app = `import { FileStore } from "${new URL("../src/file-store.ts", import.meta.url)}"
+    import { setImmediate } from "node:timers/promises"
+    await FileStore.open(process.argv[1]).then((store) => store.write(new Map([["a", Buffer.from("1")]])))
+    for (let round = 0; round < 3; round++) await setImmediate().then(() => gc())`
+  const ended = spawnSync(process.execPath, ["--expose-gc", "--import", "tsx", "--input-type=module", "-e", app, await newPath()], {
+    encoding: "utf8",
+  })
+  assert.equal(ended.status, 0, ended.stderr)
+})
+
 test("a file has one client, however its path is spelt and whoever has tried in vain", async () => {
   const path = await newPath()
   const store = await FileStore.open(path)
