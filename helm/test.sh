@@ -6,7 +6,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 all=no
 [[ ${1:-} == --all || -n ${CI:-}${CONCORDAT_ALL_CHECKS:-} ]] && all=yes
 tools=$(../scripts/chart-tools.sh --print)
-PATH=$tools:$PATH
+# A link to this Python would not find the packages of its virtual environment.
+PATH=${tools%/bin}/python/bin:$tools:$PATH
 kubernetes=1.34
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
