@@ -10,9 +10,10 @@
 
   <properties>
     <kotlin.version>2.5.0</kotlin.version>
-    <!-- Android gets the same classes. An app also cannot inline functions, such as `use`, that are compiled for a newer target than its own. -->
+    <!-- The oldest Kotlin that apps may use. -->
     <kotlin.compiler.languageVersion>2.4</kotlin.compiler.languageVersion>
     <kotlin.compiler.apiVersion>2.4</kotlin.compiler.apiVersion>
+    <!-- Android gets the same classes. An app also cannot inline functions, such as `use`, that are compiled for a newer target than its own. -->
     <kotlin.compiler.jvmTarget>11</kotlin.compiler.jvmTarget>
     <!-- Nothing is left running. -->
     <kotlin.compiler.daemon>false</kotlin.compiler.daemon>
