@@ -115,8 +115,10 @@ impl BranchWork<'_> {
                     holds: may_count
                         && ((has_right && !is_lapsed && !self.is_void(made, Kind::Edit)?)
                             || self.outlasts_permission(made, sender)?),
-                    // A member who has joined since the name's branch began can go only by the head. So can one who was out in between.
-                    is_missed: self.has_any_returned_since(&made.parent, &members)?
+                    // The tree does not show who has read a lost branch and then joined anew, past this verdict. A member who has joined
+                    // since the name was given can go only by the head. So can one who was out in between.
+                    is_missed: !self.is_in_log(&made.parent)
+                        || self.has_any_returned_since(&made.parent, &members)?
                         || !is_permitted
                         || self.roster(Some(made.parent))?.is_none_or(has_newcomer),
                     may_retell: self.may_name_at_head(me.as_bytes(), &members, roles.as_ref()),
