@@ -23,7 +23,7 @@ pub(crate) use self::{
         next_step,
     },
     queue::{Ended, Queue},
-    withdraw::{Cause, Departed, Removal, withdraws},
+    withdraw::{Cause, Departed, Removal, is_taken_back, withdraws},
 };
 use crate::model::{Invitee, MemberId, RoleChange, hexed};
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use group_log::{StateId, person::person_of};
 
-use super::{Action, Cause, Departed, Key, Origin, Removal, State, StoredIntent, withdraws};
+use super::{Action, Cause, Departed, Key, Origin, Removal, State, StoredIntent, is_taken_back, withdraws};
 use crate::{
     error::Error,
     limits::MAX_INTENT_MEMBERS,
@@ -179,6 +179,14 @@ impl Queue {
         for row in self.rows.iter_mut().filter(|row| is_undone(row)) {
             (row.state, row.is_repeat) = (State::Queued, true);
         }
+    }
+
+    /// Queues these removals and bans again, but none that a later call has taken back: the repetition would override that call.
+    pub(crate) fn repeat_removals(&mut self, is_meant: impl Fn(&StoredIntent) -> bool) {
+        let is_meant = |row: &StoredIntent| is_meant(row) && row.action.removes().is_some();
+        let taken_back = self.keys(|row| is_meant(row) && is_taken_back(row, &self.rows));
+        self.end(&taken_back, &Ok(Committed::NothingToDo));
+        self.repeat(is_meant);
     }
 
     /// The client begins with a new state of the group. It will never learn the fate of its commits in the old one.

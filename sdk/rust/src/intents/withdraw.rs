@@ -84,3 +84,17 @@ pub(crate) fn withdraws(
         _ => false,
     }
 }
+
+/// Whether a later call in `queue` takes back the removal or ban `intent`. The queue drops any other intent that a later one replaces.
+pub(crate) fn is_taken_back(intent: &StoredIntent, queue: &[StoredIntent]) -> bool {
+    queue.iter().filter(|later| later.id > intent.id).any(|later| match (&later.action, &intent.action) {
+        (Action::Invite(invite), Action::Remove(Target::Person(person))) => {
+            person_of(&invite.target.id().0) == person.0
+        }
+        (Action::Invite(invite), Action::Remove(Target::Device(device))) => invite.target.covers(&device.0),
+        (Action::Roles(RoleChange::Assign(person, _)), Action::Roles(RoleChange::Assign(of, _))) => {
+            person == of
+        }
+        _ => false,
+    })
+}

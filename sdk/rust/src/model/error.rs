@@ -112,7 +112,9 @@ pub enum Error {
         member: String,
     },
     /// Removals from a losing branch must be committed first.
-    #[error("other members must first repeat the removals from a branch that lost; sync the group and retry")]
+    #[error(
+        "a removal from a partition has to reach the log first; sync the group and retry, or wait until its site has reconnected"
+    )]
     RemovalsFirst,
     /// An argument is invalid.
     #[error("{0}")]

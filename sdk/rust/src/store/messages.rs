@@ -247,7 +247,7 @@ pub(crate) fn date(db: &Connection, group: &GroupId, seq: u64, accepted_ms: u64)
 pub(crate) fn mark_for_resend(db: &Connection, group: &GroupId, id: &MessageId) -> Result<(), StoreError> {
     let mut update = db.prepare_cached(
         "UPDATE messages INDEXED BY messages_by_id SET resend = 1, is_unconfirmed = 1
-         WHERE group_id = ?1 AND message_id = ?2 AND first_entry IS NOT NULL AND erased = 0",
+         WHERE group_id = ?1 AND message_id = ?2 AND first_entry IS NOT NULL AND erased = 0 AND NOT is_void",
     )?;
     update.execute(params![group.as_bytes(), id.0])?;
     Ok(())

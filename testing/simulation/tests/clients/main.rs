@@ -5,6 +5,7 @@
 mod backlogs;
 mod branches;
 mod broken_groups;
+mod carriers;
 mod catching_up;
 mod conversation;
 mod deferred;

@@ -89,6 +89,15 @@ impl GroupDriver<'_> {
         Ok((held, log_seq))
     }
 
+    /// Those of these entries that the gateway lacks. One that refuses to tell counts as lacking all.
+    pub(super) async fn lacked_by_gateway(&self, ids: &[EntryId]) -> Result<BTreeSet<EntryId>, Error> {
+        let held = match self.held_by_gateway(ids).await {
+            Err(Error::Call(error)) if error.is_final() || error.branch_lost().is_some() => BTreeSet::new(),
+            held => held?.0,
+        };
+        Ok(ids.iter().filter(|id| !held.contains(id)).copied().collect())
+    }
+
     /// Encrypts the next message in the fallback state, or builds the commit that has to precede it there.
     pub(super) fn plan_fallback(&self, work: &mut Work<'_>, run: &mut Run) -> Result<Planned, Error> {
         let Some(fallback @ Fallback { state, .. }) = run.fallback.take() else {

@@ -13,7 +13,7 @@ use concordat_proto::{
 use futures::{FutureExt, StreamExt};
 use group_log::{
     ChainError, Content, EntryId,
-    fork::{BranchEntry, Item},
+    fork::{BranchEntry, Item, Mark},
 };
 use prost::Message;
 use service_kit::backoff::Backoff;
@@ -156,7 +156,7 @@ impl GroupDriver<'_> {
     }
 
     async fn apply_entries(&self, entries: Vec<pb::Entry>) -> Result<(), Error> {
-        let mut entries = entries.into_iter().peekable();
+        let (mut entries, mut has_stable) = (entries.into_iter().peekable(), false);
         while entries.peek().is_some() {
             let mut batch = Vec::new();
             // The ids in a mark depend on the entries before it, so a mark begins a batch.
@@ -170,6 +170,10 @@ impl GroupDriver<'_> {
                 self.inbox().note_backlog();
             }
             self.limit_invitation(Retries::Never).await?;
+            has_stable |= batch.iter().any(|of| matches!(of.entry.item, Item::Mark(Mark::Stable { .. })));
+        }
+        if has_stable {
+            Box::pin(self.settle_stranded()).await?;
         }
         Ok(())
     }

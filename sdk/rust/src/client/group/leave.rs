@@ -89,7 +89,11 @@ impl GroupDriver<'_> {
             matches!(&asked, Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied));
         // A client that has been a member only on a branch is unknown to other gateways, and can read nothing once it is removed there. Any
         // other has to ask again if the log refuses its removal.
-        let waits = |of: GroupRecord| is_on_branch(&of) || of.exclusion().is_some();
+        // A disconnected gateway knows of neither the addition nor a removal of somebody who has joined since.
+        let is_unknown = matches!(&asked, Err(Error::Call(error)) if error.removed_at().is_none() && error.branch_lost().is_none());
+        let waits = |of: GroupRecord| {
+            is_on_branch(&of) || of.exclusion().is_some() || (is_unknown && of.may_branch())
+        };
         if is_denied && self.record().is_ok_and(waits) {
             // A call that is denied before its proposal is made has been cancelled.
             return self.store_leave();

@@ -34,6 +34,7 @@ pub(super) struct Attempts {
 /// Repairs for which a run could build no commit.
 pub(super) struct Stalled {
     of: Repairs,
+    holds_messages: bool,
     pub(super) is_unanswered: bool,
 }
 
@@ -43,13 +44,16 @@ impl GroupDriver<'_> {
         if repairs.is_empty() {
             return (Removals::None, false);
         }
-        let has_stalled = run.stalled.as_ref().is_some_and(|stalled| stalled.of == *repairs);
-        let excluded = match has_stalled {
-            _ if repairs.remove.is_empty() => Removals::None,
-            true => Removals::Wait,
-            false => Removals::Make,
+        let stalled = run.stalled.as_ref().filter(|stalled| stalled.of == *repairs);
+        let excluded = match stalled {
+            None if !repairs.remove.is_empty() => Removals::Make,
+            Some(stalled) if stalled.holds_messages => Removals::Wait,
+            _ => Removals::None,
         };
-        (excluded, (repairs.roles || !repairs.add.is_empty()) && !has_stalled && self.completes(repairs, run))
+        (
+            excluded,
+            (repairs.roles || !repairs.add.is_empty()) && stalled.is_none() && self.completes(repairs, run),
+        )
     }
 
     fn completes(&self, repairs: &Repairs, run: &Run) -> bool {
@@ -107,7 +111,11 @@ impl GroupDriver<'_> {
         } else {
             GONE_WAIT
         };
-        let listed = match wanted.is_empty() && unread.is_empty() && siblings.is_empty() && is_permitted {
+        let undecided = self.with_branches(|work| Ok(work.undecided_handshake_ids()))?;
+        let lacking = self.lacked_by_gateway(&undecided).await?;
+        let needs_list =
+            !(wanted.is_empty() && unread.is_empty() && siblings.is_empty() && lacking.is_empty());
+        let listed = match is_permitted && !needs_list {
             true => Some(Listed::default()),
             false => self.list_revoked(run, &wanted, wait).await?,
         };
@@ -134,12 +142,16 @@ impl GroupDriver<'_> {
             // The log may have advanced meanwhile.
             if demls::owed_removals(branching, me) != owed
                 || branching.fork.repairs != repairs
+                || branching.undecided_handshake_ids() != undecided
                 || branching.record.pending.is_some()
             {
                 return Ok(None);
             }
-            let mut draft =
-                branching.draft_repair(if is_owed { owed.1.clone() } else { Vec::new() }, &revoked, me)?;
+            let (mut draft, holds_messages) = branching.draft_repair(
+                if is_owed { owed.1.clone() } else { Vec::new() },
+                (&revoked, &lacking),
+                me,
+            )?;
             // Devices that have joined since the fork go too. Older clients would take a later removal for another one of the person.
             let late = revoked.iter().filter(|leaf| siblings.contains(&leaf.client));
             let late = branching.look(|mls| common::due_leaves(mls, late))?;
@@ -148,12 +160,13 @@ impl GroupDriver<'_> {
             let mut draft = self.with_devices(work, draft, claimed.unwrap_or_default())?;
             // The next admin may be among the new devices.
             let has_roles = work.look(common::roles::of)?.is_some();
-            draft.intent.update = completes && (repairs.roles || (has_roles && !draft.intent.add.is_empty()));
+            draft.intent.update =
+                completes && (draft.intent.update || (has_roles && !draft.intent.add.is_empty()));
             let built = work.commit_draft(&draft, &self.committer(run))?;
             if is_answered && built == Built::Settled {
-                work.branching()?.give_up(&wanted, me);
+                work.branching()?.give_up(&wanted, me)?;
             }
-            Ok(Some(built))
+            Ok(Some((built, holds_messages)))
         });
         let built = match built {
             // A device or a role that does not fit must not delay a removal.
@@ -163,10 +176,13 @@ impl GroupDriver<'_> {
             }
             built => built?,
         };
-        if let Some(built) = built {
+        if let Some((built, holds_messages)) = built {
             self.note_attempt(&repairs, built);
-            run.stalled =
-                (built == Built::Settled).then_some(Stalled { of: repairs, is_unanswered: !is_answered });
+            run.stalled = (built == Built::Settled).then_some(Stalled {
+                of: repairs,
+                holds_messages,
+                is_unanswered: !is_answered,
+            });
         }
         Ok(Flow::Next)
     }

@@ -369,6 +369,7 @@ impl GroupDriver<'_> {
             external.is_awaited = Box::pin(self.is_awaited(&external)).await?;
         }
         let replaced = Box::pin(self.read_replaced_log(external.seq)).await?;
+        let skipped = if replaced.is_none() { Box::pin(self.ask_for_skipped_changes()).await? } else { None };
         let known = self.record().ok();
         let is_first_try = known.as_ref().is_none_or(|known| known.status != Status::Joining);
         let is_voided = known.as_ref().is_some_and(|known| head.void_seq > known.seq);
@@ -380,7 +381,10 @@ impl GroupDriver<'_> {
             replaced.as_ref().map(|log| self.repairs_after_restore(log, &external, is_ahead)).transpose()?;
         self.begin(|db, crypto| {
             let private = self.options().private_handshakes;
-            let (_, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
+            let (state, mut work) = Work::join_external(db, crypto, self.me(), external, private, reason)?;
+            if let Some(skipped) = &skipped {
+                work.branching()?.settle_skipped_changes(&state, skipped)?;
+            }
             work.record.date_pending(self.now_ms());
             if reason == ExternalJoinReason::OwnGroup && is_first_try {
                 (work.record.unconfirmed, work.record.inviter) = (inviter.is_some(), inviter);

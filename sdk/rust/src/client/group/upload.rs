@@ -42,7 +42,23 @@ impl GroupDriver<'_> {
             is_whole => is_whole?,
         };
         self.state().may_lack_messages.store(!is_whole, Relaxed);
-        Ok(())
+        if is_whole { Ok(()) } else { Box::pin(self.settle_stranded()).await }
+    }
+
+    /// Stops waiting for the entries that only an evicted gateway has. Without a response the next connection asks again.
+    pub(super) async fn settle_stranded(&self) -> Result<(), Error> {
+        if self.with_store(|store| branch_entries::newest_undecided(store.db(), self.group, 1))?.is_empty() {
+            return Ok(());
+        }
+        let stranded = self.with_branches(|work| work.stranded_entries())?;
+        match self.held_by_gateway(&stranded).await {
+            Ok((held, _)) if held.len() < stranded.len() => {
+                let lacking = stranded.into_iter().filter(|id| !held.contains(id)).collect();
+                self.with_branches(|work| work.settle_stranded(&lacking, self.client_id()))
+            }
+            Ok(_) | Err(Error::Call(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Gets this client's undecided entries into the log, as far as this gateway can. Edits and deletions do not count

@@ -317,6 +317,8 @@ impl GroupDriver<'_> {
         }
         let replaced =
             if welcome.seq > 0 { Box::pin(self.read_replaced_log(welcome.seq)).await? } else { None };
+        let may_skip = welcome.seq > 0 && replaced.is_none() && !leaves_branch;
+        let skipped = if may_skip { Box::pin(self.ask_for_skipped_changes()).await? } else { None };
         // The inviter can have the head withheld, by removing this client again.
         let provenance = head.as_ref().map_or(Some(Provenance::unverified(None)), wire::provenance);
         let policy = head.map_or_else(Policy::default, |head| wire::policy(head.policy));
@@ -345,6 +347,9 @@ impl GroupDriver<'_> {
         let join = |invitation| {
             self.begin(|db, crypto| {
                 let (used_up, mut work) = Work::join_welcome(db, crypto, invitation, policy, private)?;
+                if let Some(skipped) = &skipped {
+                    work.branching()?.settle_skipped_changes(&state, skipped)?;
+                }
                 if let Some(replaced) = &replaced {
                     // The inviter may never have read the removals that the restore has lost.
                     let removals = replaced.removals(&work.look(Roster::of)?.ids());

@@ -95,9 +95,7 @@ pub(crate) fn learn(
         _ => return Ok(Learned::NotEntitled),
     };
     work.note_accepted_commit(id, entry)?;
-    let new = made.node(me);
-    // An entry that arrived before its parent has too low an epoch.
-    let known = known.map(|known| KnownEntry { epoch: known.epoch.max(new.epoch), ..known }).unwrap_or(new);
+    let known = known.unwrap_or_else(|| made.node(me));
     if taken == Taken::NotEntitled {
         let lacks_state = known.verdict.is_none() && !work.states.contains(&entry.parent);
         work.put_node(known)?;

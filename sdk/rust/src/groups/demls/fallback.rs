@@ -127,23 +127,13 @@ impl BranchWork<'_> {
         })?
     }
 
-    /// The devices that another branch has removed to carry out a decision which this client may not have read.
-    fn removed_by_unread_decisions(&self) -> BTreeSet<&[u8]> {
-        let is_unread = |position: u64| position == 0 || position > self.record.seq;
-        let repairs = self
-            .undecided_handshakes()
-            .filter(|handshake| handshake.repair_position().is_some_and(is_unread));
-        let removed = repairs.flat_map(|repair| self.removals_in(repair.entry));
-        removed.map(|removal| &removal.member.0[..]).collect()
-    }
-
     /// The devices in `fallback` that have to go, although no commit of the log has removed them yet.
     fn unrepaired_in(&self, fallback: &StateId, current: &StateId) -> Result<BTreeSet<Vec<u8>>, Error> {
         let Some((outlook, log)) = self.outlook()?.zip(self.decided_roster()) else {
             return Ok(BTreeSet::new());
         };
         let own = self.look_at(current, staying)?;
-        let (own, unread) = (own.ids(), self.removed_by_unread_decisions());
+        let (own, unread) = (own.ids(), self.removed_by_unread_decisions(|_| true));
         let is_unrepaired = |device: &Device| {
             let id = device.client().as_bytes();
             match self.must_remove(&outlook, device) {

@@ -173,7 +173,7 @@ fn committed(
     let known = work.node(&made.id)?.unwrap_or_else(|| made.node(me));
     let processed = known.processed || taken != Taken::NotEntitled;
     let verdict = Some(Verdict { seq: entry.seq, dead: false });
-    work.put_node(KnownEntry { parent: head, processed, verdict, ..known })?;
+    work.put_node(KnownEntry { parent: head, epoch: at.epoch, processed, verdict, ..known })?;
     branch_entries::forget_body(work.db, &work.group, &made.id)?;
     work.leave_behind(&head)?;
     resolve_pending(work, state, at, entry.seq, &author);

@@ -101,7 +101,7 @@ pub(crate) fn join_welcome<'a>(
     work.make_room(&state)?;
     work.store(StateChange::new().put(state, None, joined.state()?))?;
     let node = match work.node(&state.into())? {
-        Some(known) => KnownEntry { processed: true, ..known },
+        Some(known) => KnownEntry { epoch, processed: true, ..known },
         None => {
             let node = canonical_state(state, NOWHERE, epoch, invitation.seq);
             KnownEntry { verdict: node.verdict.filter(|_| !provisional), ..node }

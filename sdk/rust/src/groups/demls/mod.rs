@@ -6,6 +6,7 @@
 mod backlog;
 mod branch;
 mod branch_roles;
+mod carried;
 mod commit;
 mod create;
 mod departures;
@@ -25,6 +26,7 @@ mod roster;
 mod send;
 mod signatures;
 mod skipped;
+mod skipped_changes;
 mod standing;
 mod statement;
 #[cfg(test)]
@@ -42,5 +44,6 @@ pub(crate) use self::{
     owed::{owe, owed_removals},
     readers::Obstacle,
     send::{answered, encrypt},
+    skipped_changes::SkippedChanges,
     work::{BranchWork, OpenStates},
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use group_log::{
-    ClientId,
+    ClientId, EntryId,
     merge::{Act, AuthorDevice, Device, Person, Purpose, Replica},
 };
 use openmls::prelude::{LeafNodeIndex, MlsGroup};
@@ -35,6 +35,7 @@ impl BranchWork<'_> {
         let owed: BTreeSet<_> = owed.map(|owed| &owed.member.0[..]).collect();
         // A decision in a gap may have undone a removal. The gateway's list has the leaves that are still due.
         let may_remove = self.record.has_unverified_leaves() || self.has_folded_up_to(&current);
+        let unread = self.removed_by_unread_decisions(|_| true);
         self.look_at(&current, |mls| {
             let is_leaving = |leaf| self.record.leaving && leaf == mls.own_leaf_index();
             // Then nobody else can add those who remain.
@@ -49,8 +50,15 @@ impl BranchWork<'_> {
             }
             // The commit of a proposal removes its leaf, and names an heir.
             let proposed = proposed_for_removal(mls);
-            let surplus: Vec<_> =
-                excluded.iter().filter(|(leaf, _)| !proposed.contains(leaf)).map(|(_, of)| of).collect();
+            let retired = admitted.iter().filter(|(leaf, of)| {
+                *leaf != mls.own_leaf_index() && Self::is_retired_elsewhere(&unread, &outlook, of)
+            });
+            let surplus: Vec<_> = excluded
+                .iter()
+                .chain(retired)
+                .filter(|(leaf, _)| !proposed.contains(leaf))
+                .map(|(_, of)| of)
+                .collect();
             // A leaf with another key belongs to an earlier device of that name.
             let is_awaited =
                 |of: &Device| outlook.awaited().contains(of) && !owed.contains(of.client().as_bytes());
@@ -153,30 +161,40 @@ impl BranchWork<'_> {
             .is_ok_and(|client| self.decided_roster().is_some_and(|log| log.awaits(&client)))
     }
 
-    /// The removals of a repair: the `owed` ones, and those of excluded leaves. `listed` are the leaves that the gateway calls due.
+    /// The removals and roles of a repair: the `owed` removals, and those of excluded leaves. `listed` are the leaves that the gateway calls
+    /// due, and it lacks the handshakes `lacking`. Also returns whether any excluded leaf holds back messages.
     pub(crate) fn draft_repair(
         &self,
         owed: Vec<MemberId>,
-        listed: &[DueLeaf],
+        (listed, lacking): (&[DueLeaf], &BTreeSet<EntryId>),
         me: &ClientId,
-    ) -> Result<Draft, Error> {
-        let (outlook, is_permitted) = (self.outlook()?, self.may_remove_excluded(me)?);
+    ) -> Result<(Draft, bool), Error> {
+        let (carried, is_permitted) = (self.carried(lacking)?, self.may_remove_excluded(me)?);
         let surplus: BTreeSet<_> = self.fork.repairs.remove.iter().map(|id| &id.0[..]).collect();
         self.look(|mls| {
-            let (listed, mut due, mut repeated) =
-                (due_leaves(mls, listed), BTreeSet::<LeafNodeIndex>::new(), BTreeSet::new());
+            let (listed, mut due, mut repeated, mut holds_messages) =
+                (due_leaves(mls, listed), BTreeSet::<LeafNodeIndex>::new(), BTreeSet::new(), false);
             for (leaf, device) in devices(mls) {
-                let excludes =
-                    |roster: Option<&Replica>| roster.is_some_and(|roster| roster.excludes(&device));
-                let is_surplus = surplus.contains(device.client().as_bytes()) && excludes(outlook.as_deref());
+                let waiting = carried.as_ref().filter(|of| {
+                    surplus.contains(device.client().as_bytes()) && of.waiting.contains(&device)
+                });
+                holds_messages |= waiting.is_some();
                 if owed.iter().any(|id| id.0 == device.client().as_bytes()) {
                     repeated.insert(leaf);
-                } else if is_surplus && (is_permitted || listed.contains(&leaf)) {
+                } else if waiting.is_some_and(|of| {
+                    (is_permitted && of.confirmed.contains(&device)) || listed.contains(&leaf)
+                }) {
                     due.insert(leaf);
-                    repeated.extend(excludes(self.decided_roster()).then_some(leaf));
+                    repeated.extend(
+                        self.decided_roster().is_some_and(|log| log.excludes(&device)).then_some(leaf),
+                    );
                 }
             }
-            Draft { due, repeated, repairs: outlook, ..Draft::removing(owed) }
+            let mut draft =
+                Draft { due, repeated, repairs: carried.map(|of| of.target), ..Draft::removing(owed) };
+            draft.intent.update = self.fork.repairs.roles
+                && draft.repairs.as_ref().is_some_and(|target| needs_other_roles(mls, target));
+            (draft, holds_messages)
         })
     }
 

@@ -63,6 +63,15 @@ impl BranchWork<'_> {
     /// Only the gateway knows whether a device that the log has removed was revoked, or has signed out at its site. Its undecided
     /// invitations count, and `of_removers` says whether its restrictions do.
     pub(super) fn outlook_with(&self, of_removers: AuthorDevice) -> Result<Option<Arc<Replica>>, Error> {
+        self.outlook_of(of_removers, |_| true)
+    }
+
+    /// The roster after those undecided handshakes that `count`.
+    pub(super) fn outlook_of(
+        &self,
+        of_removers: AuthorDevice,
+        count: impl Fn(&Handshake) -> bool,
+    ) -> Result<Option<Arc<Replica>>, Error> {
         let Some(Merged { log, undecided }) = &self.merged else { return Ok(None) };
         let head = self.record.state_id();
         let continues = |at: &StateId| *at != head && self.states.contains(&head) && self.descends(at, &head);
@@ -70,7 +79,7 @@ impl BranchWork<'_> {
         if undecided.is_empty() && end.is_none() {
             return Ok(Some(Arc::clone(log)));
         }
-        let queue = undecided.iter().map(|(handshake, anchor)| {
+        let queue = undecided.iter().filter(|(handshake, _)| count(handshake)).map(|(handshake, anchor)| {
             let author = restriction(handshake).map_or(AuthorDevice::RetiredAfterwards, |_| of_removers);
             (handshake, self.anchor(&handshake.parent).max(*anchor), author)
         });
@@ -349,15 +358,12 @@ impl BranchWork<'_> {
     /// unless a repair is still due for them.
     pub(super) fn fold_stable(&mut self, position: u64) -> Result<(), Error> {
         let Some(outlook) = self.outlook()? else { return Ok(()) };
-        let excluded =
-            Vec::from_iter(outlook.tree().devices.iter().filter(|device| outlook.excludes(device)));
         self.lapse(|handshake| {
-            !handshake.acts().any(|act| excluded.iter().any(|device| act.removes(device)))
-                && handshake
-                    .added
-                    .iter()
-                    .all(|of| !outlook.awaited().contains(of) || outlook.tree().devices.contains(of))
-        });
+            handshake
+                .added
+                .iter()
+                .all(|of| !outlook.awaited().contains(of) || outlook.tree().devices.contains(of))
+        })?;
         if self.decided_roster().is_some_and(Replica::awaits_stable)
             && let Some(Merged { log, .. }) = self.edit_roster()
         {
@@ -366,37 +372,51 @@ impl BranchWork<'_> {
         Ok(())
     }
 
-    /// Drops those of these undecided handshakes whose states are all deleted.
-    fn lapse(&mut self, is_meant: impl Fn(&Handshake) -> bool) {
-        let is_cut_off = |handshake: &&Handshake| {
-            let mut line = self.line(&handshake.parent).chain([handshake.entry.as_state()]);
-            !line.any(|at| self.states.contains(&at))
-        };
-        let lapsed = self.undecided_handshakes().filter(is_cut_off).filter(|of| is_meant(of));
+    /// Drops those of these undecided handshakes whose states are all deleted. None lapses while a removal waits, whose author may owe
+    /// the leaf or the permission to it.
+    fn lapse(&mut self, is_meant: impl Fn(&Handshake) -> bool) -> Result<(), Error> {
+        let lapsed =
+            self.undecided_handshakes().filter(|of| self.is_cut_off(&of.entry, &of.parent) && is_meant(of));
         let lapsed: BTreeSet<_> = lapsed.map(|of| of.entry).collect();
-        if !lapsed.is_empty()
-            && let Some(Merged { undecided, .. }) = self.edit_roster()
-        {
-            let lapsed = undecided.extract_if(.., |(handshake, _)| lapsed.contains(&handshake.entry));
-            let decisions = lapsed.filter(|(handshake, _)| handshake.acts().next().is_some());
+        let Some((outlook, log)) = self.outlook()?.zip(self.decided_roster()).filter(|_| !lapsed.is_empty())
+        else {
+            return Ok(());
+        };
+        let unread = self.removed_by_unread_decisions(|_| true);
+        let waits = |device: &Device| {
+            (outlook.excludes(device) || Self::is_retired_elsewhere(&unread, &outlook, device))
+                && !log.excludes(device)
+        };
+        if !outlook.tree().devices.iter().any(waits) {
+            self.drop_undecided(&lapsed);
+        }
+        Ok(())
+    }
+
+    /// Later decisions have still seen the dropped ones.
+    pub(super) fn drop_undecided(&mut self, entries: &BTreeSet<EntryId>) {
+        if let Some(Merged { undecided, .. }) = self.edit_roster() {
+            let dropped = undecided.extract_if(.., |(handshake, _)| entries.contains(&handshake.entry));
+            let decisions = dropped.filter(|(handshake, _)| handshake.acts().next().is_some());
             let ids: Vec<_> = decisions.map(|(handshake, _)| handshake.entry).collect();
             self.fork.note_seen(ids);
         }
     }
 
     /// The gateway does not let these devices be added.
-    pub(crate) fn give_up(&mut self, refused: &[MemberId], me: &ClientId) {
+    pub(crate) fn give_up(&mut self, refused: &[MemberId], me: &ClientId) -> Result<(), Error> {
         self.lapse(|handshake| {
             handshake.acts().all(Act::allows)
                 && handshake.added.iter().any(|of| refused.contains(&of.client().into()))
-        });
+        })?;
         let gone = Vec::from_iter(refused.iter().filter(|id| self.awaits(id)).cloned());
         if gone.is_empty() {
-            return;
+            return Ok(());
         }
         self.note_not_added(&gone, me);
         if let Some(Merged { log, .. }) = self.edit_roster() {
             Arc::make_mut(log).give_up(|client| gone.contains(&client.into()));
         }
+        Ok(())
     }
 }

@@ -74,9 +74,8 @@ impl BranchWork<'_> {
             self.await_own_invitations(handshake, me);
             // This client has joined since, so others carry it out. Deciding a removal again would override an invitation that has followed
             // it, and is the lesser evil only where no gateway enforces the removal.
-            let is_removal = |row: &StoredIntent| is_here(row) && row.action.removes().is_some();
             return match is_too_old && self.record.has_unverified_leaves() {
-                true => self.intents.repeat(is_removal),
+                true => self.intents.repeat_removals(is_here),
                 false => self.leave_removals_to_others(Some(state)),
             };
         }
@@ -267,7 +266,7 @@ impl BranchWork<'_> {
             |row: &StoredIntent| row.provisional_in().is_some_and(|state| forgotten.contains(&state));
         let lost = self.intents.keys(|row| is_forgotten(row) && !is_in_force(&row.action, log));
         self.intents.fail(&lost, roles::refused(Refusal::TooOld));
-        self.intents.repeat(|row| is_forgotten(row) && row.action.removes().is_some());
+        self.intents.repeat_removals(is_forgotten);
         forgotten.into_iter().for_each(|state| self.intents.confirm_branch(state));
     }
 

@@ -286,7 +286,11 @@ impl<'a> BranchWork<'a> {
     }
 
     /// Keeps what is known of a commit or message.
-    pub(super) fn put_node(&mut self, node: KnownEntry) -> Result<(), Error> {
+    pub(super) fn put_node(&mut self, mut node: KnownEntry) -> Result<(), Error> {
+        // An entry that arrived before its parent has too low an epoch.
+        if let Some(parent) = self.nodes.get(&node.parent) {
+            node.epoch = node.epoch.max(parent.epoch + u64::from(node.is_commit));
+        }
         branch_entries::put(self.db, &self.group, &node)?;
         if node.is_commit {
             self.nodes.insert(node.id.as_state(), node);

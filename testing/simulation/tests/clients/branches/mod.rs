@@ -7,6 +7,7 @@ mod history;
 mod idle;
 mod people;
 mod repairs;
+mod resync;
 mod roles;
 mod running;
 pub(crate) mod story;

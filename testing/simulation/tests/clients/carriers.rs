@@ -1,0 +1,168 @@
+//! Dee reads a site's branch and goes ashore, where the gateway does not take it: it has a device that only the site knows.
+//!
+//! Invariant: nothing that she writes reaches somebody whose removal she has read, unless she was told that it does not count. She removes
+//! nobody on the word of that device. Each of her posts arrives or fails once the site has returned or is evicted.
+
+use std::{sync::Arc, time::Duration};
+
+use mls_client::{
+    Rights, Role,
+    app::{App, Delivery, Group, GroupKind, Invitations, NewGroup, Page},
+};
+use tokio::time::sleep;
+
+use crate::{
+    support::{FaultyTransport, Service, simulate_with_a_site},
+    timeline_rules::new_app,
+};
+
+const SHORE: usize = 0;
+const SHIP: usize = 2;
+/// A site gives up on its line, copies accounts or reconnects within this time.
+const A_WHILE: Duration = Duration::from_secs(30);
+
+/// What happens aboard, after Cid has signed in on a pad.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Aboard {
+    Nothing,
+    PhoneRemovesEve,
+    PadRemovesEve,
+    /// Dee bans Eve with a role that she has got from the pad.
+    DeeBansEve,
+    /// Cid's laptop is ashore.
+    PadRevokesLaptop,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum End {
+    ShipReturns,
+    ShipIsEvicted,
+    DeeRejoins,
+}
+
+async fn sign_in(service: &Service, name: &str, place: usize) -> (App, Arc<FaultyTransport>) {
+    let transport = service.transport(name, place);
+    transport.faults().knows_devices = true;
+    transport.faults().has_accounts = true;
+    let app = new_app(service, name, Invitations::Accept, transport.clone(), 0);
+    app.start().await.unwrap();
+    app.run();
+    (app, transport)
+}
+
+fn shows(group: &Group, text: &str) -> bool {
+    group.timeline(&Page::default()).unwrap().items.iter().any(|item| item.text == text)
+}
+
+fn voyage(aboard: Aboard, is_admin: bool, end: End) {
+    simulate_with_a_site(async |service| {
+        println!("{aboard:?}, Dee is an admin: {is_admin}, {end:?}");
+        let mut apps = Vec::new();
+        for (name, place) in [("ann", SHORE), ("eve", SHORE), ("cid", SHORE), ("cid", SHIP), ("dee", SHIP)] {
+            apps.push(sign_in(service, &format!("{name};device=d{}", apps.len()), place).await);
+        }
+        let members = ["eve", "cid", "dee"].map(String::from).into();
+        let new = NewGroup {
+            kind: GroupKind::Demls,
+            members,
+            rights: Some(Rights::ADMINS_ONLY),
+            ..Default::default()
+        };
+        let id = apps[0].0.create(new).await.unwrap().id().clone();
+        let [ann, eve, laptop, phone, dee] = [0, 1, 2, 3, 4].map(|index| apps[index].0.handle(id.clone()));
+        for admin in ["cid"].into_iter().chain(is_admin.then_some("dee")) {
+            ann.set_role(admin, Role::Admin).await.unwrap();
+        }
+        sleep(A_WHILE).await;
+        service.split(&[0, 0, 1], Some(0)).await;
+        sleep(A_WHILE).await;
+        ann.update().await.unwrap();
+        let (pad_app, _) = sign_in(service, "cid;device=pad", SHIP).await;
+        // The phone asks for new devices before its first message after a start.
+        apps[3].0.stop().await;
+        apps[3].0.start().await.unwrap();
+        apps[3].0.run();
+        phone.post("hello").await.unwrap();
+        sleep(A_WHILE).await;
+        let pad = pad_app.handle(id.clone());
+        assert_eq!(pad.state().unwrap().members.len(), 6);
+        match aboard {
+            Aboard::Nothing => {}
+            Aboard::PhoneRemovesEve => phone.remove(&["eve"]).await.unwrap(),
+            Aboard::PadRemovesEve => pad.remove(&["eve"]).await.unwrap(),
+            Aboard::DeeBansEve => {
+                pad.set_role("dee", Role::Admin).await.unwrap();
+                dee.set_role("eve", Role::Banned).await.unwrap();
+            }
+            Aboard::PadRevokesLaptop => pad_app.revoke_client("cid;device=d2").await.unwrap(),
+        }
+        sleep(A_WHILE).await;
+        let mut posts = vec![("aboard", dee.post("aboard").await.unwrap())];
+        dee.flush().await.unwrap();
+
+        apps[4].0.stop().await;
+        *apps[4].1.site.lock() = SHORE;
+        apps[4].0.start().await.unwrap();
+        apps[4].0.run();
+        posts.push(("ashore", dee.post("ashore").await.unwrap()));
+        sleep(A_WHILE).await;
+        let can_send = aboard == Aboard::Nothing || (is_admin && aboard != Aboard::PadRemovesEve);
+        assert_eq!(shows(&ann, "ashore"), can_send);
+        assert_eq!(
+            ann.state().unwrap().members.len(),
+            5 - usize::from(can_send && aboard != Aboard::Nothing)
+        );
+
+        match end {
+            End::ShipReturns => service.heal().await,
+            End::ShipIsEvicted => service.evict(SHIP).await,
+            End::DeeRejoins => dee.rejoin(false).await.unwrap(),
+        }
+        sleep(A_WHILE).await;
+        let out = if aboard == Aboard::PadRevokesLaptop { &laptop } else { &eve };
+        for (text, id) in posts {
+            let (item, arrives) = (dee.item(&id).unwrap().unwrap(), can_send || end == End::ShipReturns);
+            assert_eq!(shows(&ann, text), arrives, "{text}");
+            assert_eq!(
+                (item.delivery == Delivery::Sent, item.failure.is_none()),
+                (arrives, arrives),
+                "{text}"
+            );
+            assert_eq!(shows(out, text), aboard == Aboard::Nothing, "{text}");
+        }
+        dee.post("afterwards").await.unwrap();
+        dee.flush().await.unwrap();
+
+        service.heal().await;
+        sleep(A_WHILE).await;
+        assert!(shows(&ann, "afterwards"));
+        ann.post("at the end").await.unwrap();
+        ann.flush().await.unwrap();
+        assert_eq!(ann.state().unwrap().members.len(), 6 - usize::from(aboard != Aboard::Nothing));
+    });
+}
+
+fn voyages(end: End) {
+    use Aboard::*;
+    for aboard in [Nothing, PhoneRemovesEve, PadRemovesEve, DeeBansEve, PadRevokesLaptop] {
+        voyage(aboard, false, end);
+    }
+    for aboard in [PhoneRemovesEve, PadRemovesEve, PadRevokesLaptop] {
+        voyage(aboard, true, end);
+    }
+}
+
+#[test]
+fn a_carriers_posts_wait_for_the_removals_that_it_cannot_make() {
+    voyages(End::ShipReturns);
+}
+
+#[test]
+fn a_carriers_posts_are_sent_again_or_fail_when_the_site_is_evicted() {
+    voyages(End::ShipIsEvicted);
+}
+
+#[test]
+fn a_carriers_posts_are_sent_again_or_fail_when_it_resyncs() {
+    voyages(End::DeeRejoins);
+}
