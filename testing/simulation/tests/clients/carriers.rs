@@ -1,7 +1,7 @@
 //! Dee reads a site's branch and goes ashore, where the gateway does not take it: it has a device that only the site knows.
 //!
 //! Invariant: nothing that she writes reaches somebody whose removal she has read, unless she was told that it does not count. She removes
-//! nobody on the word of that device. Each of her posts arrives or fails once the site has returned or is evicted.
+//! nobody on the word of another device. Each of her posts arrives or fails once the site has returned or is evicted.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,6 +38,8 @@ enum End {
     ShipReturns,
     ShipIsEvicted,
     DeeRejoins,
+    /// Nobody has committed ashore, so Dee is still on the branch.
+    DeeRejoinsFromBranch,
 }
 
 async fn sign_in(service: &Service, name: &str, place: usize) -> (App, Arc<FaultyTransport>) {
@@ -76,7 +78,9 @@ fn voyage(aboard: Aboard, is_admin: bool, end: End) {
         sleep(A_WHILE).await;
         service.split(&[0, 0, 1], Some(0)).await;
         sleep(A_WHILE).await;
-        ann.update().await.unwrap();
+        if end != End::DeeRejoinsFromBranch {
+            ann.update().await.unwrap();
+        }
         let (pad_app, _) = sign_in(service, "cid;device=pad", SHIP).await;
         // The phone asks for new devices before its first message after a start.
         apps[3].0.stop().await;
@@ -96,6 +100,10 @@ fn voyage(aboard: Aboard, is_admin: bool, end: End) {
             }
             Aboard::PadRevokesLaptop => pad_app.revoke_client("cid;device=d2").await.unwrap(),
         }
+        if is_admin {
+            dee.set_role("ann", Role::Member).await.unwrap();
+            dee.rename("named aboard").await.unwrap();
+        }
         sleep(A_WHILE).await;
         let mut posts = vec![("aboard", dee.post("aboard").await.unwrap())];
         dee.flush().await.unwrap();
@@ -106,7 +114,8 @@ fn voyage(aboard: Aboard, is_admin: bool, end: End) {
         apps[4].0.run();
         posts.push(("ashore", dee.post("ashore").await.unwrap()));
         sleep(A_WHILE).await;
-        let can_send = aboard == Aboard::Nothing || (is_admin && aboard != Aboard::PadRemovesEve);
+        let may_remove = is_admin && aboard == Aboard::PadRevokesLaptop;
+        let can_send = aboard == Aboard::Nothing || (may_remove && end != End::DeeRejoinsFromBranch);
         assert_eq!(shows(&ann, "ashore"), can_send);
         assert_eq!(
             ann.state().unwrap().members.len(),
@@ -116,12 +125,13 @@ fn voyage(aboard: Aboard, is_admin: bool, end: End) {
         match end {
             End::ShipReturns => service.heal().await,
             End::ShipIsEvicted => service.evict(SHIP).await,
-            End::DeeRejoins => dee.rejoin(false).await.unwrap(),
+            End::DeeRejoins | End::DeeRejoinsFromBranch => dee.rejoin(false).await.unwrap(),
         }
         sleep(A_WHILE).await;
         let out = if aboard == Aboard::PadRevokesLaptop { &laptop } else { &eve };
+        let arrives = can_send || may_remove || end == End::ShipReturns;
         for (text, id) in posts {
-            let (item, arrives) = (dee.item(&id).unwrap().unwrap(), can_send || end == End::ShipReturns);
+            let item = dee.item(&id).unwrap().unwrap();
             assert_eq!(shows(&ann, text), arrives, "{text}");
             assert_eq!(
                 (item.delivery == Delivery::Sent, item.failure.is_none()),
@@ -129,6 +139,11 @@ fn voyage(aboard: Aboard, is_admin: bool, end: End) {
                 "{text}"
             );
             assert_eq!(shows(out, text), aboard == Aboard::Nothing, "{text}");
+        }
+        if is_admin {
+            assert_eq!(ann.state().unwrap().name.as_deref(), Some("named aboard"));
+            let was_told = !apps[4].0.client().take_failed_changes().unwrap().is_empty();
+            assert_ne!(was_told, ann.state().unwrap().roles.unwrap().admins.len() == 2);
         }
         dee.post("afterwards").await.unwrap();
         dee.flush().await.unwrap();
@@ -165,4 +180,9 @@ fn a_carriers_posts_are_sent_again_or_fail_when_the_site_is_evicted() {
 #[test]
 fn a_carriers_posts_are_sent_again_or_fail_when_it_resyncs() {
     voyages(End::DeeRejoins);
+}
+
+#[test]
+fn a_carrier_who_is_still_on_the_branch_can_send_after_a_resync() {
+    voyages(End::DeeRejoinsFromBranch);
 }

@@ -173,7 +173,7 @@ impl GroupDriver<'_> {
             has_stable |= batch.iter().any(|of| matches!(of.entry.item, Item::Mark(Mark::Stable { .. })));
         }
         if has_stable {
-            Box::pin(self.settle_stranded()).await?;
+            Box::pin(self.upload_stranded()).await?;
         }
         Ok(())
     }

@@ -37,24 +37,35 @@ impl GroupDriver<'_> {
         let is_whole = match self.offer_all().await {
             Err(Error::Call(error)) => {
                 tracing::debug!(%error, "the gateway does not take branch entries now");
-                false
+                None
             }
-            is_whole => is_whole?,
+            is_whole => Some(is_whole?),
         };
-        self.state().may_lack_messages.store(!is_whole, Relaxed);
-        if is_whole { Ok(()) } else { Box::pin(self.settle_stranded()).await }
+        self.state().may_lack_messages.store(is_whole != Some(true), Relaxed);
+        if is_whole == Some(false) { Box::pin(self.settle_stranded()).await } else { Ok(()) }
+    }
+
+    /// Must be called after a `Stable` mark, which can cut a branch off.
+    pub(super) async fn upload_stranded(&self) -> Result<(), Error> {
+        if self.with_store(|store| branch_entries::newest_undecided(store.db(), self.group, 1))?.is_empty()
+            || self.with_branches(|work| work.stranded_entries())?.is_empty()
+        {
+            return Ok(());
+        }
+        self.upload_undecided().await
     }
 
     /// Stops waiting for the entries that only an evicted gateway has. Without a response the next connection asks again.
-    pub(super) async fn settle_stranded(&self) -> Result<(), Error> {
-        if self.with_store(|store| branch_entries::newest_undecided(store.db(), self.group, 1))?.is_empty() {
-            return Ok(());
-        }
+    async fn settle_stranded(&self) -> Result<(), Error> {
         let stranded = self.with_branches(|work| work.stranded_entries())?;
         match self.held_by_gateway(&stranded).await {
             Ok((held, _)) if held.len() < stranded.len() => {
                 let lacking = stranded.into_iter().filter(|id| !held.contains(id)).collect();
-                self.with_branches(|work| work.settle_stranded(&lacking, self.client_id()))
+                self.with_branches(|work| {
+                    work.settle_stranded(&lacking, self.client_id())?;
+                    work.conclude_forgotten_changes(&lacking);
+                    Ok(())
+                })
             }
             Ok(_) | Err(Error::Call(_)) => Ok(()),
             Err(error) => Err(error),

@@ -55,6 +55,7 @@ impl GroupDriver<'_> {
         if !self.record().is_ok_and(is_member) {
             return Ok(None);
         }
+        self.upload_undecided().await?;
         let Some(asked) = self.with_branches(|work| work.undecided_changes())? else { return Ok(None) };
         let ask = async {
             let mut missing = BTreeSet::new();
@@ -74,11 +75,13 @@ impl GroupDriver<'_> {
         match ask.await {
             Ok((missing, listed)) => {
                 // The next roster would wait for the missing removals for ever, or make them without knowing their authors.
-                self.with_branches(|work| work.settle_stranded(&missing, self.client_id()))?;
+                let to_remove =
+                    self.with_branches(|work| work.settle_stranded(&missing, self.client_id()))?;
                 let roles = (!listed.roles.is_empty()).then(|| Roles::read(&listed.roles));
                 Ok(Some(SkippedChanges {
                     asked,
                     missing,
+                    to_remove,
                     due: listed.client_ids,
                     awaited: listed.repeatable,
                     roles,

@@ -1,7 +1,8 @@
 //! Undecided entries that a member has read elsewhere, and that its gateway lacks and does not take.
 //!
 //! Invariants:
-//! - The member carries out no decision by a device that the log does not know, which may be a thief's. Others would take that over.
+//! - The member carries out no decision of another device, which may be revoked or a thief's. Others would take that over without a verdict.
+//!   With private handshakes no gateway would ever judge it, so a leaf in the log is enough.
 //! - Its messages wait for every removal that it has read.
 //! - Nothing waits for an evicted gateway. If the member cannot make a removal, the messages that waited for it fail. Otherwise it sends
 //!   again what only that gateway has.
@@ -63,31 +64,31 @@ impl BranchWork<'_> {
     }
 
     /// `lacking` are the undecided handshakes that the gateway lacks.
-    pub(super) fn carried(&self, lacking: &BTreeSet<EntryId>) -> Result<Option<Carried>, Error> {
-        let (Some(outlook), Some(log), Some(current)) =
-            (self.outlook()?, self.decided_roster(), self.fork.current())
-        else {
-            return Ok(None);
+    pub(super) fn carried(
+        &self,
+        state: &StateId,
+        lacking: &BTreeSet<EntryId>,
+    ) -> Result<Option<Carried>, Error> {
+        let Some((outlook, log)) = self.outlook()?.zip(self.decided_roster()) else { return Ok(None) };
+        let (me, is_lacking) = (timeline::own_id(self.db)?, |of: &Handshake| lacking.contains(&of.entry));
+        let is_unconfirmed = |of: &Handshake| match &of.purpose {
+            Purpose::Decision { author, statement, .. } if is_lacking(of) && !statement.acts.is_empty() => {
+                !(log.tree().devices.contains(author)
+                    && (author.client().as_bytes() == me || self.record.has_unverified_leaves()))
+            }
+            _ => false,
         };
-        let is_lacking = |of: &Handshake| lacking.contains(&of.entry);
-        let is_unconfirmed = |of: &Handshake| {
-            is_lacking(of)
-                && of.acts().next().is_some()
-                && matches!(&of.purpose, Purpose::Decision { author, .. } if !log.tree().devices.contains(author))
-        };
-        let without = |is_left_out: &dyn Fn(&Handshake) -> bool| {
-            Ok::<_, Error>(
-                match self.undecided_handshakes().any(is_unconfirmed) {
-                    true => self.outlook_of(AuthorDevice::Unknown, |of| !is_left_out(of))?,
-                    false => None,
-                }
-                .unwrap_or_else(|| Arc::clone(&outlook)),
-            )
-        };
-        // Roles are set all at once, and an unconfirmed decision may have undone a confirmed one.
-        let (confirmed_roster, target) = (without(&is_unconfirmed)?, without(&is_lacking)?);
-        let (me, unread) = (timeline::own_id(self.db)?, self.removed_by_unread_decisions(is_lacking));
-        let devices = self.look_at(&current, tree_of)?.devices;
+        let (mut confirmed_roster, mut target) = (None, None);
+        if self.undecided_handshakes().any(is_unconfirmed) {
+            confirmed_roster =
+                self.outlook_of(Some(*state), AuthorDevice::Unknown, |of| !is_unconfirmed(of))?;
+            // Roles are set all at once, and an unconfirmed decision may have undone a confirmed one.
+            target = self.outlook_of(Some(*state), AuthorDevice::Unknown, |of| !is_lacking(of))?;
+        }
+        let [confirmed_roster, target] =
+            [confirmed_roster, target].map(|of| of.unwrap_or_else(|| Arc::clone(&outlook)));
+        let unread = self.removed_by_unread_decisions(is_lacking);
+        let devices = self.look_at(state, tree_of)?.devices;
         let (waiting, staying): (BTreeSet<_>, BTreeSet<_>) = devices.into_iter().partition(|device| {
             self.must_remove(&outlook, device)
                 || (Self::is_retired_elsewhere(&unread, &outlook, device) && device.client().as_bytes() != me)
@@ -107,11 +108,15 @@ impl BranchWork<'_> {
         !self.line(parent).chain([id.as_state()]).any(|at| self.states.contains(&at))
     }
 
-    /// The undecided handshakes and own messages, with their parent states.
-    pub(super) fn undecided_entries(&self) -> Result<Vec<(EntryId, StateId)>, Error> {
-        let mut entries = Vec::from_iter(self.undecided_handshakes().map(|of| (of.entry, of.parent)));
+    /// The undecided handshakes, names and own entries, with their parent states.
+    pub(super) fn undecided_entries(&self) -> Result<BTreeSet<(EntryId, StateId)>, Error> {
+        let mut entries = BTreeSet::from_iter(self.undecided_handshakes().map(|of| (of.entry, of.parent)));
         for own in branch_entries::own_undecided(self.db, &self.group, BRANCH_IDS)? {
-            entries.extend(self.node(&own.id)?.filter(|of| !of.is_commit).map(|of| (of.id, of.parent)));
+            entries.extend(self.node(&own.id)?.map(|of| (of.id, of.parent)));
+        }
+        for name in self.record.provisional_names.iter().filter(|name| !name.sender.0.is_empty()) {
+            let node = self.node(&EntryId(name.entry))?.filter(|of| of.verdict.is_none());
+            entries.extend(node.map(|of| (of.id, of.parent)));
         }
         Ok(entries)
     }
@@ -126,31 +131,47 @@ impl BranchWork<'_> {
     }
 
     /// Stops waiting for entries that the gateway lacks: they are [stranded](Self::stranded_entries), or a resync is about to drop them.
+    /// Returns the devices that they remove, and that this client will remove itself.
     pub(crate) fn settle_stranded(
         &mut self,
         lacking: &BTreeSet<EntryId>,
         me: &ClientId,
-    ) -> Result<(), Error> {
-        self.give_up_removals(lacking, me)?;
+    ) -> Result<BTreeSet<MemberId>, Error> {
+        let to_remove =
+            if self.follows_roster() { self.give_up_removals(lacking, me)? } else { BTreeSet::new() };
+        for entry in lacking {
+            let before = self.shown_name();
+            let Some((sender, name)) = self.take_provisional_name(entry) else { continue };
+            if sender.0.is_empty() {
+                self.repeat_name(&name);
+            }
+            self.notify_reverted(before, if sender.0.is_empty() { me.as_bytes() } else { &sender.0 });
+        }
         for (id, _) in self.own_undecided_messages(lacking)? {
             messages::mark_for_resend(self.db, &self.group, &id)?;
         }
-        Ok(())
+        Ok(to_remove)
     }
 
-    /// Drops the `lacking` handshakes with removals that this client cannot make.
-    fn give_up_removals(&mut self, lacking: &BTreeSet<EntryId>, me: &ClientId) -> Result<(), Error> {
-        let Some(Carried { confirmed, mut waiting, .. }) = self.carried(lacking)? else { return Ok(()) };
+    /// Drops the `lacking` handshakes with removals that this client cannot make. Returns the targets of the others.
+    fn give_up_removals(
+        &mut self,
+        lacking: &BTreeSet<EntryId>,
+        me: &ClientId,
+    ) -> Result<BTreeSet<MemberId>, Error> {
+        // This client may still stand on the branch.
+        let head = self.record.state_id();
+        let Some(Carried { confirmed, mut waiting, .. }) = self.carried(&head, lacking)? else {
+            return Ok(BTreeSet::new());
+        };
         waiting.retain(|of| of.client() != me && self.decided_roster().is_some_and(|log| !log.excludes(of)));
         let is_permitted = |device: &Device| {
             let intent = Intent { remove: vec![MemberId::from(device.client())], ..Intent::default() };
-            self.look(|mls| roles::check(mls, &self.record, &intent, me.as_bytes()).is_ok())
+            self.look_at(&head, |mls| roles::check(mls, &self.record, &intent, me.as_bytes()).is_ok())
         };
-        let (mut dropped, mut notices) = (BTreeSet::new(), BTreeSet::new());
+        let (mut to_remove, mut dropped, mut notices) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for device in &waiting {
-            if confirmed.contains(device) && is_permitted(device)? {
-                continue;
-            }
+            let may_remove = confirmed.contains(device) && is_permitted(device)?;
             for handshake in self.undecided_handshakes().filter(|of| lacking.contains(&of.entry)) {
                 let mut removals = self.removals_in(handshake.entry);
                 let removal = removals.find(|of| of.member.0 == device.client().as_bytes());
@@ -167,8 +188,12 @@ impl BranchWork<'_> {
                         (.., Some(removal)) => (person_of(&removal.by.0), device.client().as_bytes()),
                         _ => continue,
                     };
-                dropped.insert(handshake.entry);
-                notices.insert((by.to_vec(), member.to_vec()));
+                if may_remove {
+                    to_remove.insert(MemberId::from(device.client()));
+                } else {
+                    dropped.insert(handshake.entry);
+                    notices.insert((by.to_vec(), member.to_vec()));
+                }
             }
         }
         if !dropped.is_empty() {
@@ -176,7 +201,7 @@ impl BranchWork<'_> {
             self.notices.extend(notices.into_iter().map(|(by, member)| Notice::ChangeRefused { by, member }));
             self.fail_what_waited(&dropped, lacking)?;
         }
-        Ok(())
+        Ok(to_remove)
     }
 
     /// Nothing that was written for a group without somebody may reach them now.

@@ -559,7 +559,7 @@ impl BranchWork<'_> {
         self.fork.forget_commits(|commit| nodes.contains_key(&commit.as_state()));
         self.fork.stable = position;
         self.fold_stable(position)?;
-        self.conclude_forgotten_changes();
+        self.conclude_forgotten_changes(&BTreeSet::new());
         if deleted > 0 {
             self.events.push(EventKind::StatesDeleted { position, deleted });
         }

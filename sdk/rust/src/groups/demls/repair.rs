@@ -169,7 +169,8 @@ impl BranchWork<'_> {
         (listed, lacking): (&[DueLeaf], &BTreeSet<EntryId>),
         me: &ClientId,
     ) -> Result<(Draft, bool), Error> {
-        let (carried, is_permitted) = (self.carried(lacking)?, self.may_remove_excluded(me)?);
+        let carried = self.carried(&self.active()?, lacking)?;
+        let is_permitted = self.may_remove_excluded(me)?;
         let surplus: BTreeSet<_> = self.fork.repairs.remove.iter().map(|id| &id.0[..]).collect();
         self.look(|mls| {
             let (listed, mut due, mut repeated, mut holds_messages) =

@@ -63,19 +63,20 @@ impl BranchWork<'_> {
     /// Only the gateway knows whether a device that the log has removed was revoked, or has signed out at its site. Its undecided
     /// invitations count, and `of_removers` says whether its restrictions do.
     pub(super) fn outlook_with(&self, of_removers: AuthorDevice) -> Result<Option<Arc<Replica>>, Error> {
-        self.outlook_of(of_removers, |_| true)
+        self.outlook_of(self.fork.current(), of_removers, |_| true)
     }
 
-    /// The roster after those undecided handshakes that `count`.
+    /// The roster after those undecided handshakes that `count`, for a client that acts in `state`.
     pub(super) fn outlook_of(
         &self,
+        state: Option<StateId>,
         of_removers: AuthorDevice,
         count: impl Fn(&Handshake) -> bool,
     ) -> Result<Option<Arc<Replica>>, Error> {
         let Some(Merged { log, undecided }) = &self.merged else { return Ok(None) };
         let head = self.record.state_id();
         let continues = |at: &StateId| *at != head && self.states.contains(&head) && self.descends(at, &head);
-        let end = self.fork.current().filter(continues).map(|at| self.look_at(&at, tree_of)).transpose()?;
+        let end = state.filter(continues).map(|at| self.look_at(&at, tree_of)).transpose()?;
         if undecided.is_empty() && end.is_none() {
             return Ok(Some(Arc::clone(log)));
         }

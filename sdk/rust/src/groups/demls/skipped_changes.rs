@@ -13,7 +13,8 @@ use crate::{
     error::Error,
     groups::common::roles,
     intents::{Action, State, StoredIntent, Target, is_taken_back},
-    model::Committed,
+    model::{Committed, MemberId},
+    store::InheritedRemoval,
 };
 
 /// What a member asks its gateway before it resyncs.
@@ -31,6 +32,8 @@ pub(crate) struct SkippedChanges {
     pub(crate) asked: UndecidedChanges,
     /// The entries that it lacks.
     pub(crate) missing: BTreeSet<EntryId>,
+    /// The devices that those remove, as far as this client may do that.
+    pub(crate) to_remove: BTreeSet<MemberId>,
     /// The clients that its roster excludes, and that still have a leaf.
     pub(crate) due: Vec<Bytes>,
     /// The invitees that its roster awaits.
@@ -119,9 +122,9 @@ impl BranchWork<'_> {
                 _ => self.intents.complete(&keys, &Committed::NothingToDo, None),
             }
         }
-        if has_roster && skipped.missing.is_empty() {
-            self.fork.inherited_removals.retain(|of| skipped.due.iter().any(|due| *due == of.member.0));
-        }
+        let inherited = &mut self.fork.inherited_removals;
+        inherited.retain(|of| !has_roster || skipped.due.iter().any(|due| *due == of.member.0));
+        inherited.extend(skipped.to_remove.iter().map(|member| InheritedRemoval { member: member.clone() }));
         Ok(())
     }
 }

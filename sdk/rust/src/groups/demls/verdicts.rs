@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use group_log::{
-    ClientId, StateId,
+    ClientId, EntryId, StateId,
     merge::{self, Act, Handshake, Person, Purpose, Refusal, Replica},
     roles::Role,
 };
@@ -242,11 +242,13 @@ impl BranchWork<'_> {
         self.intents.complete(&leave, &Committed::NothingToDo, None);
     }
 
-    /// Ends the changes whose commits a `Stable` mark has made this client forget, without a verdict of its roster.
-    pub(super) fn conclude_forgotten_changes(&mut self) {
+    /// Ends the changes whose commits a `Stable` mark has made this client forget, or that only an evicted gateway has (`stranded`), without a
+    /// verdict of its roster.
+    pub(crate) fn conclude_forgotten_changes(&mut self, stranded: &BTreeSet<EntryId>) {
         let states = self.intents.rows().iter().filter_map(StoredIntent::provisional_in);
-        let mut forgotten: BTreeSet<StateId> =
-            states.filter(|state| !self.nodes.contains_key(state)).collect();
+        let mut forgotten: BTreeSet<StateId> = states
+            .filter(|state| !self.nodes.contains_key(state) || stranded.contains(&(*state).into()))
+            .collect();
         // Whether an awaited invitee is added shows what the other rosters say.
         let awaited = self.decided_roster().into_iter().flat_map(Replica::awaited);
         let awaited: BTreeSet<_> = awaited.map(|device| device.person()).collect();
