@@ -325,10 +325,10 @@ pub(crate) fn own_at(
     group: &GroupId,
     (rank, number): (Rank, u64),
 ) -> Result<Vec<OutboxItem>, StoreError> {
-    Ok(own_except(db, group, rank, &format!("(seq != {number})"))?.1)
+    Ok(own_where(db, group, rank, &format!("seq = {number}"))?.1)
 }
 
-fn own_except(
+fn own_where(
     db: &Connection,
     group: &GroupId,
     rank: Rank,
@@ -336,7 +336,7 @@ fn own_except(
 ) -> Result<(Vec<i64>, Vec<OutboxItem>), StoreError> {
     let mut query = db.prepare_cached(&format!(
         "SELECT seq, item, body, kind != 0, is_quiet FROM messages AS m INDEXED BY messages_by_position
-         WHERE group_id = ?1 AND position = ?2 AND item IS NOT NULL AND erased = 0 AND NOT is_void AND NOT {} AND NOT {condition}",
+         WHERE group_id = ?1 AND position = ?2 AND item IS NOT NULL AND erased = 0 AND NOT is_void AND NOT {} AND {condition}",
         backlogs::is_listed()
     ))?;
     let own = query.query_map(params![group.as_bytes(), rank.0], |row| {
@@ -356,7 +356,7 @@ pub(crate) fn end_provisional(
     log_seq: u64,
     rank: Rank,
 ) -> Result<Vec<OutboxItem>, StoreError> {
-    let (numbers, items) = own_except(db, group, Rank::UNDECIDED, IS_SPARED)?;
+    let (numbers, items) = own_where(db, group, Rank::UNDECIDED, &format!("NOT {IS_SPARED}"))?;
     numbers.into_iter().try_for_each(|seq| timeline::decided(db, &group.into(), seq, true))?;
     let mut query = db.prepare_cached(&format!(
         "SELECT seq FROM messages AS m INDEXED BY messages_by_position WHERE group_id = ?1 AND position = ?2 AND NOT is_void

@@ -288,6 +288,10 @@ impl Account<'_> {
         let groups = Vec::from_iter(listed.keys().cloned());
         let join = |group, retries| self.join_listed(group, &listed, retries).boxed();
         let joined = self.change_each(&groups, 1, join).await?;
+        if joined.len() < groups.len() {
+            // A gateway that has lost the quorum meanwhile refuses an external commit like a stranger's. The groups are then tried again.
+            self.own_groups(Cells::Reachable).await?;
+        }
         Ok(joined.into_iter().filter(|(_, is_new)| *is_new).map(|(group, _)| group.clone()).collect())
     }
 

@@ -22,7 +22,7 @@ use crate::{
     groups::common::roles,
     limits::BRANCH_IDS,
     model::{Intent, MemberId, MessageId, timeline::Unsent},
-    store::{Notice, Rank, Status, branch_entries, history, messages, timeline},
+    store::{Notice, OutboxItem, Rank, Status, branch_entries, history, messages, timeline},
 };
 
 /// What a member may do about the leaves in its state that undecided handshakes remove.
@@ -108,15 +108,27 @@ impl BranchWork<'_> {
         !self.line(parent).chain([id.as_state()]).any(|at| self.states.contains(&at))
     }
 
-    /// The undecided handshakes, names and own entries, with their parent states.
-    pub(super) fn undecided_entries(&self) -> Result<BTreeSet<(EntryId, StateId)>, Error> {
-        let mut entries = BTreeSet::from_iter(self.undecided_handshakes().map(|of| (of.entry, of.parent)));
-        for own in branch_entries::own_undecided(self.db, &self.group, BRANCH_IDS)? {
-            entries.extend(self.node(&own.id)?.map(|of| (of.id, of.parent)));
+    /// The undecided handshakes, names, own changes and own messages that are `wanted` by their ids and parent states. One that is settled
+    /// is not among them, although this client still offers it to gateways.
+    pub(super) fn undecided_entries(
+        &self,
+        wanted: impl Fn(&EntryId, &StateId) -> bool,
+    ) -> Result<BTreeSet<EntryId>, Error> {
+        let handshakes = self.undecided_handshakes().filter(|of| wanted(&of.entry, &of.parent));
+        let mut entries = BTreeSet::from_iter(handshakes.map(|of| of.entry));
+        let is_open = |id: &EntryId| {
+            Ok::<_, Error>(self.node(id)?.is_some_and(|of| of.verdict.is_none() && wanted(id, &of.parent)))
+        };
+        let names = self.record.provisional_names.iter().map(|name| EntryId(name.entry));
+        for id in
+            names.chain(self.intents.rows().iter().filter_map(|row| row.provisional_in().map(EntryId::from)))
+        {
+            entries.extend(is_open(&id)?.then_some(id));
         }
-        for name in self.record.provisional_names.iter().filter(|name| !name.sender.0.is_empty()) {
-            let node = self.node(&EntryId(name.entry))?.filter(|of| of.verdict.is_none());
-            entries.extend(node.map(|of| (of.id, of.parent)));
+        for own in branch_entries::own_undecided(self.db, &self.group, BRANCH_IDS)? {
+            entries.extend(
+                (is_open(&own.id)? && self.own_undecided_message(&own.id)?.is_some()).then_some(own.id),
+            );
         }
         Ok(entries)
     }
@@ -126,8 +138,7 @@ impl BranchWork<'_> {
         if self.record.status != Status::Active || !self.follows_roster() {
             return Ok(Vec::new());
         }
-        let entries = self.undecided_entries()?.into_iter();
-        Ok(entries.filter(|(id, parent)| self.is_cut_off(id, parent)).map(|(id, _)| id).collect())
+        Ok(Vec::from_iter(self.undecided_entries(|id, parent| self.is_cut_off(id, parent))?))
     }
 
     /// Stops waiting for entries that the gateway lacks: they are [stranded](Self::stranded_entries), or a resync is about to drop them.
@@ -147,8 +158,10 @@ impl BranchWork<'_> {
             }
             self.notify_reverted(before, if sender.0.is_empty() { me.as_bytes() } else { &sender.0 });
         }
-        for (id, _) in self.own_undecided_messages(lacking)? {
-            messages::mark_for_resend(self.db, &self.group, &id)?;
+        for entry in lacking {
+            if let Some((id, ..)) = self.own_undecided_message(entry)? {
+                messages::mark_for_resend(self.db, &self.group, &id)?;
+            }
         }
         Ok(to_remove)
     }
@@ -217,28 +230,29 @@ impl BranchWork<'_> {
         self.intents.fail(&changes, roles::refused(why));
         let why = Unsent::Refused(why.into());
         self.fail_messages(|_| true, &why);
-        for (_, number) in self.own_undecided_messages(lacking)? {
-            let own = messages::own_at(self.db, &self.group, (Rank::UNDECIDED, number))?;
+        for entry in lacking {
+            let Some((_, number, own)) = self.own_undecided_message(entry)? else { continue };
             self.note_failed(own, &why);
             timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), true)?;
         }
         Ok(())
     }
 
-    /// The ids and numbers of this client's messages among these entries, unless the log has another copy.
-    fn own_undecided_messages(&self, entries: &BTreeSet<EntryId>) -> Result<Vec<(MessageId, u64)>, Error> {
-        let mut found = Vec::new();
-        for id in entries {
-            let body =
-                branch_entries::body(self.db, &self.group, id)?.map(BranchEntry::try_from).transpose()?;
-            let Some(BranchEntry { author, content: Content::Application { message }, .. }) = body else {
-                continue;
-            };
-            let id = MessageId::new(author.as_bytes(), &flags::first_entry(&message).unwrap_or(*id));
-            if let Some((Rank::UNDECIDED, number)) = history::find(self.db, &self.group, &id)? {
-                found.push((id, number));
-            }
-        }
-        Ok(found)
+    /// The id, number and content of this client's message in an entry, unless it has failed or the log has another copy.
+    fn own_undecided_message(
+        &self,
+        entry: &EntryId,
+    ) -> Result<Option<(MessageId, u64, Vec<OutboxItem>)>, Error> {
+        let body =
+            branch_entries::body(self.db, &self.group, entry)?.map(BranchEntry::try_from).transpose()?;
+        let Some(BranchEntry { author, content: Content::Application { message }, .. }) = body else {
+            return Ok(None);
+        };
+        let id = MessageId::new(author.as_bytes(), &flags::first_entry(&message).unwrap_or(*entry));
+        let Some((Rank::UNDECIDED, number)) = history::find(self.db, &self.group, &id)? else {
+            return Ok(None);
+        };
+        let own = messages::own_at(self.db, &self.group, (Rank::UNDECIDED, number))?;
+        Ok((!own.is_empty()).then_some((id, number, own)))
     }
 }

@@ -88,7 +88,7 @@ impl BranchWork<'_> {
     pub(crate) fn undecided_changes(&self) -> Result<Option<UndecidedChanges>, Error> {
         let intents = self.intents.rows().iter().filter(|row| row.provisional_in().is_some());
         let intents = Vec::from_iter(intents.cloned());
-        let entries = self.undecided_entries()?;
+        let entries = self.undecided_entries(|_, _| true)?;
         if intents.is_empty() && entries.is_empty() && self.unrepaired_removals()?.is_empty() {
             return Ok(None);
         }
@@ -96,7 +96,7 @@ impl BranchWork<'_> {
             BTreeSet::from_iter(intents.iter().filter_map(|row| row.provisional_in().map(EntryId::from)));
         let added = self.fork.additions.iter().filter(|added| own.contains(&EntryId(added.commit)));
         let invitees = added.map(|added| added.invitee.member.clone().into()).collect();
-        let entries = entries.into_iter().map(|(id, _)| id).chain(own).collect();
+        let entries = entries.into_iter().chain(own).collect();
         Ok(Some(UndecidedChanges { entries, intents, invitees }))
     }
 
