@@ -42,7 +42,9 @@ enum End {
     DeeRejoinsFromBranch,
 }
 
-async fn sign_in(service: &Service, name: &str, place: usize) -> (App, Arc<FaultyTransport>) {
+type Device = (App, Arc<FaultyTransport>);
+
+async fn sign_in(service: &Service, name: &str, place: usize) -> Device {
     let transport = service.transport(name, place);
     transport.faults().knows_devices = true;
     transport.faults().has_accounts = true;
@@ -56,40 +58,47 @@ fn shows(group: &Group, text: &str) -> bool {
     group.timeline(&Page::default()).unwrap().items.iter().any(|item| item.text == text)
 }
 
+/// Ann, Eve and Cid's laptop are ashore. Cid's phone, Dee and Cid's new pad are on the ship, which is cut off.
+async fn set_sail(service: &Service, is_admin: bool, branch_loses: bool) -> (Vec<Device>, [Group; 6]) {
+    let mut apps = Vec::new();
+    for (name, place) in [("ann", SHORE), ("eve", SHORE), ("cid", SHORE), ("cid", SHIP), ("dee", SHIP)] {
+        apps.push(sign_in(service, &format!("{name};device=d{}", apps.len()), place).await);
+    }
+    let members = ["eve", "cid", "dee"].map(String::from).into();
+    let new =
+        NewGroup { kind: GroupKind::Demls, members, rights: Some(Rights::ADMINS_ONLY), ..Default::default() };
+    let ann = apps[0].0.create(new).await.unwrap();
+    for admin in ["cid"].into_iter().chain(is_admin.then_some("dee")) {
+        ann.set_role(admin, Role::Admin).await.unwrap();
+    }
+    sleep(A_WHILE).await;
+    service.split(&[0, 0, 1], Some(0)).await;
+    sleep(A_WHILE).await;
+    if branch_loses {
+        ann.update().await.unwrap();
+    }
+    apps.push(sign_in(service, "cid;device=pad", SHIP).await);
+    let groups: [_; 6] = std::array::from_fn(|index| apps[index].0.handle(ann.id().clone()));
+    // The phone asks for new devices before its first message after a start.
+    restart_at(&apps[3], SHIP).await;
+    groups[3].post("hello").await.unwrap();
+    sleep(A_WHILE).await;
+    assert_eq!(groups[5].state().unwrap().members.len(), 6);
+    (apps, groups)
+}
+
+async fn restart_at((app, transport): &Device, place: usize) {
+    app.stop().await;
+    *transport.site.lock() = place;
+    app.start().await.unwrap();
+    app.run();
+}
+
 fn voyage(aboard: Aboard, is_admin: bool, end: End) {
     simulate_with_a_site(async |service| {
         println!("{aboard:?}, Dee is an admin: {is_admin}, {end:?}");
-        let mut apps = Vec::new();
-        for (name, place) in [("ann", SHORE), ("eve", SHORE), ("cid", SHORE), ("cid", SHIP), ("dee", SHIP)] {
-            apps.push(sign_in(service, &format!("{name};device=d{}", apps.len()), place).await);
-        }
-        let members = ["eve", "cid", "dee"].map(String::from).into();
-        let new = NewGroup {
-            kind: GroupKind::Demls,
-            members,
-            rights: Some(Rights::ADMINS_ONLY),
-            ..Default::default()
-        };
-        let id = apps[0].0.create(new).await.unwrap().id().clone();
-        let [ann, eve, laptop, phone, dee] = [0, 1, 2, 3, 4].map(|index| apps[index].0.handle(id.clone()));
-        for admin in ["cid"].into_iter().chain(is_admin.then_some("dee")) {
-            ann.set_role(admin, Role::Admin).await.unwrap();
-        }
-        sleep(A_WHILE).await;
-        service.split(&[0, 0, 1], Some(0)).await;
-        sleep(A_WHILE).await;
-        if end != End::DeeRejoinsFromBranch {
-            ann.update().await.unwrap();
-        }
-        let (pad_app, _) = sign_in(service, "cid;device=pad", SHIP).await;
-        // The phone asks for new devices before its first message after a start.
-        apps[3].0.stop().await;
-        apps[3].0.start().await.unwrap();
-        apps[3].0.run();
-        phone.post("hello").await.unwrap();
-        sleep(A_WHILE).await;
-        let pad = pad_app.handle(id.clone());
-        assert_eq!(pad.state().unwrap().members.len(), 6);
+        let (apps, [ann, eve, laptop, phone, dee, pad]) =
+            set_sail(service, is_admin, end != End::DeeRejoinsFromBranch).await;
         match aboard {
             Aboard::Nothing => {}
             Aboard::PhoneRemovesEve => phone.remove(&["eve"]).await.unwrap(),
@@ -98,7 +107,7 @@ fn voyage(aboard: Aboard, is_admin: bool, end: End) {
                 pad.set_role("dee", Role::Admin).await.unwrap();
                 dee.set_role("eve", Role::Banned).await.unwrap();
             }
-            Aboard::PadRevokesLaptop => pad_app.revoke_client("cid;device=d2").await.unwrap(),
+            Aboard::PadRevokesLaptop => apps[5].0.revoke_client("cid;device=d2").await.unwrap(),
         }
         if is_admin {
             dee.set_role("ann", Role::Member).await.unwrap();
@@ -108,10 +117,7 @@ fn voyage(aboard: Aboard, is_admin: bool, end: End) {
         let mut posts = vec![("aboard", dee.post("aboard").await.unwrap())];
         dee.flush().await.unwrap();
 
-        apps[4].0.stop().await;
-        *apps[4].1.site.lock() = SHORE;
-        apps[4].0.start().await.unwrap();
-        apps[4].0.run();
+        restart_at(&apps[4], SHORE).await;
         posts.push(("ashore", dee.post("ashore").await.unwrap()));
         sleep(A_WHILE).await;
         let may_remove = is_admin && aboard == Aboard::PadRevokesLaptop;
@@ -185,4 +191,59 @@ fn a_carriers_posts_are_sent_again_or_fail_when_it_resyncs() {
 #[test]
 fn a_carrier_who_is_still_on_the_branch_can_send_after_a_resync() {
     voyages(End::DeeRejoinsFromBranch);
+}
+
+#[test]
+fn a_carriers_own_changes_start_no_series_of_repairs_and_hold_when_they_are_made_again() {
+    simulate_with_a_site(async |service| {
+        let (apps, [ann, eve, .., dee, _]) = set_sail(service, true, true).await;
+        dee.set_role("ann", Role::Member).await.unwrap();
+        dee.set_role("eve", Role::Banned).await.unwrap();
+        restart_at(&apps[4], SHORE).await;
+        let epoch = ann.state().unwrap().epoch;
+        for text in ["first", "second", "third"] {
+            dee.post(text).await.unwrap();
+            sleep(A_WHILE / 3).await;
+            assert!(shows(&ann, text) && !shows(&eve, text), "{text}");
+        }
+        let state = ann.state().unwrap();
+        assert_eq!(state.roles.unwrap().banned, ["eve"]);
+        assert!(state.epoch <= epoch + 3, "{epoch} to {}", state.epoch);
+
+        dee.set_role("ann", Role::Member).await.unwrap();
+        sleep(A_WHILE).await;
+        assert_eq!(ann.state().unwrap().roles.unwrap().admins, ["cid", "dee"]);
+    });
+}
+
+#[test]
+fn a_carrier_cannot_take_back_a_restriction_before_the_site_has_reported_it() {
+    for is_ban in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (apps, [ann, .., dee, _]) = set_sail(service, true, true).await;
+            let take_back = async || match is_ban {
+                true => dee.set_role("eve", Role::Member).await,
+                false => dee.invite(&["eve"]).await,
+            };
+            match is_ban {
+                true => dee.set_role("eve", Role::Banned).await.unwrap(),
+                false => dee.remove(&["eve"]).await.unwrap(),
+            }
+            restart_at(&apps[4], SHORE).await;
+            dee.post("without Eve").await.unwrap();
+            sleep(A_WHILE).await;
+            let refusal = take_back().await.unwrap_err();
+            assert!(refusal.message.contains("only a disconnected site has"), "{refusal}");
+
+            service.heal().await;
+            sleep(A_WHILE).await;
+            take_back().await.unwrap();
+            sleep(A_WHILE).await;
+            let state = ann.state().unwrap();
+            assert_eq!(
+                (state.members.len(), state.roles.unwrap().banned.len()),
+                (6 - usize::from(is_ban), 0)
+            );
+        });
+    }
 }

@@ -70,6 +70,8 @@ pub(super) struct Run {
     pub(super) claim_id: Option<[u8; 16]>,
     /// Where a gateway that is behind takes the next submission.
     pub(super) fallback: Option<demls::Fallback>,
+    /// The intents for which this run has found that the gateway has every restriction that they lift.
+    pub(super) may_lift: Vec<Key>,
     /// The repairs of which this run could make no more.
     pub(super) stalled: Option<Stalled>,
 }
@@ -133,6 +135,7 @@ impl GroupDriver<'_> {
             submitted: None,
             claim_id: None,
             fallback: None,
+            may_lift: Vec::new(),
             stalled: None,
         })
     }
@@ -212,6 +215,7 @@ impl GroupDriver<'_> {
             Ok(Planned::Other(Step::CompareCommits)) => Box::pin(self.compare_commits(run)).await,
             Ok(Planned::Other(Step::AwaitResponse)) => Ok(Flow::Wait),
             Ok(Planned::Other(Step::Repair)) => Box::pin(self.repair(run)).await,
+            Ok(Planned::Other(Step::Commit(keys))) => Box::pin(self.check_lifting(keys, run)).await,
             Ok(Planned::Other(Step::RemoveRevoked)) => self.remove_revoked(run).await,
             Ok(Planned::Other(Step::Prepare(keys))) => {
                 *guard = None;
@@ -326,6 +330,11 @@ impl GroupDriver<'_> {
     fn plan(&self, work: &mut Work<'_>, step: &Step, run: &mut Run) -> Result<Planned, Error> {
         let by = self.committer(run);
         let built = match (step, &mut *work) {
+            (Step::Commit(keys), Work::Branching(work))
+                if run.may_lift != *keys && !work.lifted_restrictions(keys)?.is_empty() =>
+            {
+                return Ok(Planned::Other(step.clone()));
+            }
             (Step::Commit(keys), work) => work.commit_intents(keys, &by)?,
             (&Step::CommitProposals { is_needed }, work) => {
                 let built = work.commit_draft(&Draft::of_proposals(is_needed), &by)?;
@@ -451,7 +460,7 @@ impl GroupDriver<'_> {
         })
     }
 
-    fn fail(&self, keys: &[Key], error: Error) -> Result<Flow, Error> {
+    pub(super) fn fail(&self, keys: &[Key], error: Error) -> Result<Flow, Error> {
         tracing::debug!(%error, "a change has failed");
         self.with(|work| {
             work.intents.refuse(keys, error);

@@ -16,7 +16,7 @@ use crate::{
         common::work::Work,
         demls::{self, Fallback, Obstacle},
     },
-    intents::{GatewayState, Step},
+    intents::{GatewayState, Key, Step},
     limits::{BRANCH_IDS, GONE_WAIT},
     model::CallError,
 };
@@ -96,6 +96,21 @@ impl GroupDriver<'_> {
             held => held?.0,
         };
         Ok(ids.iter().filter(|id| !held.contains(id)).copied().collect())
+    }
+
+    /// The step that fails those of these intents which lift a restriction that the gateway lacks.
+    pub(super) async fn check_lifting(&self, keys: Vec<Key>, run: &mut Run) -> Result<Flow, Error> {
+        self.upload_undecided().await?;
+        let mut lifted = self.with_branches(|work| work.lifted_restrictions(&keys))?;
+        let lacking = self.lacked_by_gateway(&Vec::from_iter(lifted.iter().map(|(entry, _)| *entry))).await?;
+        lifted.retain(|(entry, _)| lacking.contains(entry));
+        if lifted.is_empty() {
+            run.may_lift = keys;
+            return Ok(Flow::Next);
+        }
+        let why = "a change that only a disconnected site has would override it: make it there, or when that site has reconnected";
+        let failed = BTreeSet::from_iter(lifted.into_iter().map(|(_, key)| key));
+        self.fail(&Vec::from_iter(failed), Error::Invalid(why.into()))
     }
 
     /// Encrypts the next message in the fallback state, or builds the commit that has to precede it there.

@@ -113,6 +113,12 @@ impl GroupDriver<'_> {
         };
         let undecided = self.with_branches(|work| Ok(work.undecided_handshake_ids()))?;
         let lacking = self.lacked_by_gateway(&undecided).await?;
+        if is_permitted
+            && !lacking.is_empty()
+            && self.with_branches(|work| Ok(work.repeat_own_removals(&lacking)))?
+        {
+            return Ok(Flow::Next);
+        }
         let needs_list =
             !(wanted.is_empty() && unread.is_empty() && siblings.is_empty() && lacking.is_empty());
         let listed = match is_permitted && !needs_list {

@@ -1,8 +1,9 @@
 //! Undecided entries that a member has read elsewhere, and that its gateway lacks and does not take.
 //!
 //! Invariants:
-//! - The member carries out no decision of another device, which may be revoked or a thief's. Others would take that over without a verdict.
-//!   With private handshakes no gateway would ever judge it, so a leaf in the log is enough.
+//! - No repair carries out such a decision, whose device may be revoked or a thief's. Others would take that over without a verdict, or undo
+//!   it. The member decides its own removals again. With private handshakes no gateway would ever judge it, so a leaf in the log is enough.
+//! - The member takes back no such restriction, which would still prevail when it reaches the log.
 //! - Its messages wait for every removal that it has read.
 //! - Nothing waits for an evicted gateway. If the member cannot make a removal, the messages that waited for it fail. Otherwise it sends
 //!   again what only that gateway has.
@@ -12,14 +13,15 @@ use std::{collections::BTreeSet, sync::Arc};
 use group_log::{
     ClientId, Content, EntryId, StateId, flags,
     fork::BranchEntry,
-    merge::{Act, AuthorDevice, Device, Handshake, Purpose, Replica},
+    merge::{Act, AuthorDevice, Device, Handshake, Person, Purpose, Replica},
     person::person_of,
 };
 
-use super::{roster::tree_of, work::BranchWork};
+use super::{roster::tree_of, statement::role_acts, work::BranchWork};
 use crate::{
     error::Error,
     groups::common::roles,
+    intents::{Action, Key},
     limits::BRANCH_IDS,
     model::{Intent, MemberId, MessageId, timeline::Unsent},
     store::{Notice, OutboxItem, Rank, Status, branch_entries, history, messages, timeline},
@@ -73,8 +75,7 @@ impl BranchWork<'_> {
         let (me, is_lacking) = (timeline::own_id(self.db)?, |of: &Handshake| lacking.contains(&of.entry));
         let is_unconfirmed = |of: &Handshake| match &of.purpose {
             Purpose::Decision { author, statement, .. } if is_lacking(of) && !statement.acts.is_empty() => {
-                !(log.tree().devices.contains(author)
-                    && (author.client().as_bytes() == me || self.record.has_unverified_leaves()))
+                !(self.record.has_unverified_leaves() && log.tree().devices.contains(author))
             }
             _ => false,
         };
@@ -101,6 +102,40 @@ impl BranchWork<'_> {
         };
         let confirmed = waiting.iter().filter(is_confirmed).cloned().collect();
         Ok(Some(Carried { target, confirmed, waiting }))
+    }
+
+    /// Queues this client's removals and bans in the `lacking` commits again, if it has left their branch. Returns whether there were any.
+    pub(crate) fn repeat_own_removals(&mut self, lacking: &BTreeSet<EntryId>) -> bool {
+        let is_carried = |at: StateId| lacking.contains(&at.into()) && !self.stands_after(&at);
+        let keys = self
+            .intents
+            .keys(|row| row.action.removes().is_some() && row.provisional_in().is_some_and(is_carried));
+        self.intents.repeat_removals(|row| keys.contains(&row.key()));
+        !keys.is_empty()
+    }
+
+    /// The undecided handshakes of other branches with a restriction that one of these intents would lift, each with that intent.
+    pub(crate) fn lifted_restrictions(&self, keys: &[Key]) -> Result<Vec<(EntryId, Key)>, Error> {
+        let mut lifted = Vec::new();
+        let is_elsewhere = |of: &&Handshake| !self.stands_after(&of.entry.as_state());
+        let elsewhere = Vec::from_iter(self.undecided_handshakes().filter(is_elsewhere));
+        let Some(outlook) = self.outlook()?.filter(|_| !elsewhere.is_empty()) else { return Ok(lifted) };
+        for row in self.intents.queued(keys).filter(|row| row.is_by_user()) {
+            let acts = match &row.action {
+                Action::Invite(invite) => {
+                    Vec::from_iter(Person::named(&invite.target.id().0).map(Act::Invite))
+                }
+                Action::Roles(change) => role_acts(change),
+                _ => continue,
+            };
+            for act in acts.iter().filter(|act| act.allows() && !outlook.holds(act)) {
+                let restricts = |of: &Act| !of.allows() && of.registers().contains(&act.main_register());
+                lifted.extend(
+                    elsewhere.iter().filter(|of| of.acts().any(restricts)).map(|of| (of.entry, row.key())),
+                );
+            }
+        }
+        Ok(lifted)
     }
 
     /// Whether this client has deleted all states of an entry's branch.
@@ -184,7 +219,9 @@ impl BranchWork<'_> {
         };
         let (mut to_remove, mut dropped, mut notices) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for device in &waiting {
-            let may_remove = confirmed.contains(device) && is_permitted(device)?;
+            let mut own = self.intents.rows().iter().filter_map(|row| row.action.removes());
+            let is_own = own.any(|target| target.covers(device.client().as_bytes()));
+            let may_remove = (is_own || confirmed.contains(device)) && is_permitted(device)?;
             for handshake in self.undecided_handshakes().filter(|of| lacking.contains(&of.entry)) {
                 let mut removals = self.removals_in(handshake.entry);
                 let removal = removals.find(|of| of.member.0 == device.client().as_bytes());

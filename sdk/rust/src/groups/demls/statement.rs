@@ -35,7 +35,7 @@ fn removals(remove: &[&MemberId], known: &BTreeSet<&Device>) -> Vec<Act> {
     of_devices.chain(remove.iter().filter_map(|id| Person::named(id.person()?)).map(Act::Remove)).collect()
 }
 
-fn role_acts(change: &RoleChange) -> Vec<Act> {
+pub(super) fn role_acts(change: &RoleChange) -> Vec<Act> {
     match change {
         RoleChange::MemberRights(bits) => Right::ALL
             .map(|right| if Rights(*bits).has(right) { Act::Grant(right) } else { Act::Withhold(right) })

@@ -266,7 +266,13 @@ impl BranchWork<'_> {
         };
         let is_forgotten =
             |row: &StoredIntent| row.provisional_in().is_some_and(|state| forgotten.contains(&state));
-        let lost = self.intents.keys(|row| is_forgotten(row) && !is_in_force(&row.action, log));
+        // Messages wait for a stranded ban.
+        let is_repeated = |row: &StoredIntent| {
+            row.action.removes().is_some()
+                && row.provisional_in().is_some_and(|at| stranded.contains(&at.into()))
+        };
+        let lost =
+            self.intents.keys(|row| is_forgotten(row) && !is_repeated(row) && !is_in_force(&row.action, log));
         self.intents.fail(&lost, roles::refused(Refusal::TooOld));
         self.intents.repeat_removals(is_forgotten);
         forgotten.into_iter().for_each(|state| self.intents.confirm_branch(state));
