@@ -114,12 +114,15 @@ impl BranchWork<'_> {
         !keys.is_empty()
     }
 
-    /// The undecided handshakes of other branches with a restriction that one of these intents would lift, each with that intent.
+    /// Pairs each of these intents with the undecided handshakes on other branches whose removal, ban or demotion it would undo.
     pub(crate) fn lifted_restrictions(&self, keys: &[Key]) -> Result<Vec<(EntryId, Key)>, Error> {
         let mut lifted = Vec::new();
         let is_elsewhere = |of: &&Handshake| !self.stands_after(&of.entry.as_state());
         let elsewhere = Vec::from_iter(self.undecided_handshakes().filter(is_elsewhere));
-        let Some(outlook) = self.outlook()?.filter(|_| !elsewhere.is_empty()) else { return Ok(lifted) };
+        if elsewhere.is_empty() {
+            return Ok(lifted);
+        }
+        let Some(outlook) = self.outlook()? else { return Ok(lifted) };
         for row in self.intents.queued(keys).filter(|row| row.is_by_user()) {
             let acts = match &row.action {
                 Action::Invite(invite) => {
