@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use group_log::{
     ClientId, EntryId, EntryKind, StateId, View,
     fork::{BranchEntry, ForkView, LeafId, Recorded},
-    merge::Replica,
+    merge::{Replica, SignedStatement},
 };
 
 use super::{
@@ -173,12 +173,13 @@ impl Group {
 
     /// Whether a client is shown an entry of a branch: one that was made in a state that it was in, or that leads to one. A member of the
     /// log is also shown the handshakes from while a branch had it out. It would otherwise carry out removals that have been undone.
+    /// Everybody is shown their own removal, also from another branch than theirs.
     pub(crate) async fn shows(
         self: &Arc<Self>,
         client: &ClientId,
         entry: &BranchEntry,
     ) -> Result<bool, StoreError> {
-        if self.is_in(client, &[entry.parent]).await? {
+        if self.is_in(client, &[entry.parent]).await? || SignedStatement::removes(&entry.content, client) {
             return Ok(true);
         }
         let state = if entry.is_commit() { entry.id().as_state() } else { entry.parent };

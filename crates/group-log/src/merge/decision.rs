@@ -148,6 +148,15 @@ impl Act {
         }
     }
 
+    /// Returns whether the act takes out a device with this id.
+    pub(super) fn removes_client(&self, client: &ClientId) -> bool {
+        match self {
+            Act::Exclude(excluded) => excluded.client() == client,
+            Act::Remove(person) | Act::Ban(person) => *person == Person::of(client),
+            _ => false,
+        }
+    }
+
     pub(super) fn needs_roles(&self) -> bool {
         !matches!(self, Act::Invite(_) | Act::Remove(_) | Act::Admit(_) | Act::Exclude(_))
     }

@@ -22,6 +22,7 @@ mod handshake;
 mod notice;
 mod provisional;
 mod register;
+mod repetition;
 mod replica;
 mod roster;
 mod standing;

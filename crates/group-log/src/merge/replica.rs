@@ -289,11 +289,12 @@ impl Replica {
     fn decide(&mut self, seq: u64, anchor: u64, handshake: &Handshake, outcome: Outcome<'_>) -> Vec<Notice> {
         let is_canonical = !matches!(outcome, Outcome::Lost(_));
         self.appoint_stand_in(handshake, if let Outcome::Won(after) = outcome { Some(after) } else { None });
-        let decision = self
+        let mut decision = self
             .decision(seq, anchor, handshake, outcome)
             .filter(|_| is_canonical || !self.is_needless_succession(handshake));
         let mut notices = Vec::new();
-        if let Some(decision) = &decision {
+        if let Some(decision) = &mut decision {
+            self.count_once(handshake, decision, is_canonical);
             // Somebody who returns does not get their old role back.
             self.drop_absent_members(!is_canonical, |person, _| {
                 decision.acts.contains(&Act::Invite(person.clone()))
@@ -301,6 +302,7 @@ impl Replica {
             if let Some(heir) = handshake.succession.as_ref().and_then(|of| of.heir.clone()) {
                 self.fold.roster.put_first([heir]);
             }
+            self.await_old_leaves(decision);
             notices = match seq {
                 Write::QUEUED => self.fold.push(decision),
                 seq => self.fold.roster.merge(seq, decision),
@@ -409,9 +411,14 @@ impl Replica {
             |known: &Known, is_commit| known.is_commit == is_commit && seen.queued.contains(&known.entry);
         let before_welcome = self.known.iter().rev().skip_while(|known| !is_named(known, true));
         let before_welcome = BTreeSet::from_iter(before_welcome.map(|known| known.entry));
-        let is_seen =
-            |write: &Write| write.is_in(seen) || write.entry.is_some_and(|of| before_welcome.contains(&of));
-        let is_repeated = self.known.iter().any(|known| is_named(known, false));
+        // A repetition has seen no more than the first proposal, whichever state it is made in.
+        let since_first = self.known.iter().skip_while(|known| !is_named(known, false));
+        let since_first = BTreeSet::from_iter(since_first.map(|known| known.entry));
+        let is_seen = |write: &Write| {
+            let is_among = |entries: &BTreeSet<_>| write.entry.is_some_and(|of| entries.contains(&of));
+            (write.is_in(seen) && !is_among(&since_first)) || is_among(&before_welcome)
+        };
+        let is_repeated = !since_first.is_empty();
         let is_later = |write: &Write| is_repeated || has_old_leaf || write.entry.is_none_or(is_canonical);
         // While an invitation that it has seen still holds, the membership is the same.
         value.allows && value.writes.iter().any(is_later) && !value.writes.iter().any(is_seen)
@@ -436,6 +443,17 @@ impl Replica {
         let registers = handshake.acts().flat_map(Act::registers);
         let writes = registers.flat_map(|register| self.roster().value(&register).writes);
         writes.filter_map(|write| write.entry.filter(|entry| is_ancestor(entry, write.seq))).collect()
+    }
+
+    /// Somebody who is invited again keeps every device that still has a leaf, although the inviter may know only some of them and the
+    /// cluster may demand the removal of the others. Must be called before the decision is merged.
+    fn await_old_leaves(&mut self, decision: &Decision) {
+        let returning = decision.acts.iter().filter_map(|act| match act {
+            Act::Invite(person) if !self.holds(act) => Some(person),
+            _ => None,
+        });
+        let returning = BTreeSet::from_iter(returning);
+        self.awaited.extend(self.tree.devices.iter().filter(|of| returning.contains(of.person())).cloned());
     }
 
     /// The cluster may demand the removal of a leaf whatever the roster says, and a winning branch has removed it already.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::{Act, Seen, codec::Stored};
 use crate::{
     codec::{DecodeError, Reader, Writer},
+    content::Content,
     flags,
     ids::{ClientId, GroupId, StateId},
 };
@@ -54,6 +55,17 @@ impl SignedStatement {
     /// Reads the statement of a commit. A malformed one counts as missing.
     pub fn of(message: &[u8]) -> Option<Self> {
         Self::decode(split_authenticated_data(flags::authenticated_data(message)?)?.0).ok()
+    }
+
+    /// Returns whether a commit or a proposal states the removal of a client. The signature is not verified.
+    pub fn removes(content: &Content, client: &ClientId) -> bool {
+        let message = match content {
+            Content::Commit(commit) => &commit.message,
+            Content::Proposal { message } => message,
+            _ => return false,
+        };
+        Self::of(message)
+            .is_some_and(|signed| signed.statement.acts.iter().any(|act| act.removes_client(client)))
     }
 
     /// Returns the `authenticated_data` with this statement, followed by the other fields of the protobuf message.

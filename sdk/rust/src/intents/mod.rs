@@ -45,6 +45,9 @@ pub(crate) struct StoredIntent {
     pub(crate) is_repeat: bool,
     /// How many commits were built for it.
     pub(crate) attempts: u32,
+    /// The first commit for it that a branch has accepted. The log may still get that, so a repetition names it.
+    #[serde(default, with = "hexed", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) original: Vec<u8>,
 }
 
 /// What an intent changes.

@@ -96,8 +96,17 @@ impl Queue {
             let at = self.rows.partition_point(|row| row.id <= id);
             let part = self.rows[..at].last().filter(|last| last.id == id).map_or(0, |last| last.part + 1);
             let state = State::Queued;
-            let row =
-                StoredIntent { id, part, action, origin, state, is_whole, is_repeat: false, attempts: 0 };
+            let row = StoredIntent {
+                id,
+                part,
+                action,
+                origin,
+                state,
+                is_whole,
+                is_repeat: false,
+                attempts: 0,
+                original: Vec::new(),
+            };
             self.rows.insert(at, row);
         }
     }
@@ -126,6 +135,11 @@ impl Queue {
                 (Some(state), action @ (Action::Invite(_) | Action::Remove(_) | Action::Roles(_))) => {
                     forget_key_packages(action);
                     self.ended.push(Ended { intent: row.clone(), outcome: Ok(committed.clone()) });
+                    if let (State::InCommit(commit), State::Provisional(_), []) =
+                        (row.state, state, &row.original[..])
+                    {
+                        row.original = commit.into();
+                    }
                     // The call has its answer, so a repetition stands or falls by itself.
                     (row.state, row.is_whole) = (state, false);
                     row.origin = if row.origin == Origin::Create { Origin::User } else { row.origin };
@@ -265,6 +279,7 @@ impl Queue {
             state,
             is_whole: false,
             is_repeat: false,
+            original: Vec::new(),
             attempts: 0,
         };
         self.ended.push(Ended { intent, outcome: Err(Arc::new(error)) });

@@ -191,16 +191,6 @@ pub(crate) fn newest_unreadable(
     select_undecided(db, group, 0, max, "AND NOT processed AND NOT is_commit ORDER BY arrival DESC")
 }
 
-/// The last `max` undecided messages and proposals of this client, newest first.
-pub(crate) fn newest_own_messages(
-    db: &Connection,
-    group: &GroupId,
-    max: usize,
-) -> Result<Vec<EntryId>, StoreError> {
-    let own = select_undecided(db, group, 0, max, "AND is_own AND NOT is_commit ORDER BY arrival DESC")?;
-    Ok(own.into_iter().map(|entry| entry.id).collect())
-}
-
 /// The first `max` undecided entries of this client, in order.
 pub(crate) fn own_undecided(
     db: &Connection,

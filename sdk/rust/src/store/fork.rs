@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     intents::{Action, Origin, StoredIntent},
-    limits::{MAX_BRANCH_ADDITIONS, MAX_SEEN_DECISIONS},
+    limits::{MAX_BRANCH_ADDITIONS, MAX_NAMED_PROPOSALS_TO_LEAVE, MAX_SEEN_DECISIONS},
     model::{LeftReason, MemberId, MemberKey, hexed},
 };
 
@@ -86,6 +86,9 @@ pub struct ForkRecord {
     /// Own removals that the log has recorded, and that this client's roster cannot judge. A gateway knows whether they count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unjudged: Vec<UnjudgedRemoval>,
+    /// The first proposals of this client's current request to leave. Each epoch needs another.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    proposals_to_leave: Vec<SeenDecision>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -255,6 +258,20 @@ impl ForkRecord {
     /// A position in the log covers the handshake from now on.
     pub(crate) fn note_recorded_decision(&mut self, id: &EntryId) {
         self.seen.retain(|seen| seen.0 != id.0);
+    }
+
+    pub(crate) fn proposals_to_leave(&self) -> impl Iterator<Item = EntryId> + '_ {
+        self.proposals_to_leave.iter().map(|proposal| EntryId(proposal.0))
+    }
+
+    pub(crate) fn note_proposal_to_leave(&mut self, id: EntryId) {
+        self.proposals_to_leave.push(SeenDecision(id.0));
+        self.proposals_to_leave.truncate(MAX_NAMED_PROPOSALS_TO_LEAVE);
+    }
+
+    /// The request to leave has ended. Another one is a new decision.
+    pub(crate) fn forget_proposals_to_leave(&mut self) {
+        self.proposals_to_leave.clear();
     }
 
     /// A gateway has answered with this id. If it is a new one, other members may have brought it this client's entries.

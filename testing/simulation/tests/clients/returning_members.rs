@@ -286,3 +286,50 @@ fn a_long_chain_of_invitations_outlasts_its_branch_without_any_inviter() {
         assert!((0..story.members.len()).all(|member| story.has(CID, member)));
     });
 }
+
+/// Bob has not fetched his Welcome of the log when a newcomer aboard removes him and invites him again. The cluster does not owe a newcomer's
+/// removal, so Bob keeps his first leaf, and no member adds him once more.
+async fn invite_twice_while_absent(service: &Service) -> Story<'_> {
+    let (mut members, id) = story_with(service, &NAMES[..BOB], impatient()).await;
+    for name in ["bob", "fay"] {
+        members.push(service.open(name, DEE, impatient()));
+        members.last().unwrap().publish_key_packages().await.unwrap();
+    }
+    members.iter().for_each(|member| member.transport.faults().knows_devices = true);
+    let (story, fay) = (Story { service, members, id }, BOB + 1);
+    story.invite_bob(ANN).await;
+    // The site copies the accounts of its residents.
+    sleep(Duration::from_secs(10)).await;
+    story.finish(&[DEE]).await;
+    story.cut().await;
+    story.members[DEE].invite(&story.id, &[story.members[fay].id().clone()]).await.unwrap();
+    story.finish(&[fay]).await;
+    story.remove_bob(fay).await;
+    story.invite_bob(fay).await;
+    story.members[ANN].update(&story.id).await.unwrap();
+    story
+}
+
+#[test]
+fn an_invitee_whose_first_leaf_stays_gets_in_whichever_welcome_it_reads_first() {
+    for (joins_branch, runs) in [(false, false), (true, false), (true, true)] {
+        simulate_with_a_site(async |service| {
+            let story = invite_twice_while_absent(service).await;
+            if joins_branch {
+                story.finish(&[BOB]).await;
+            }
+            story.reconnect().await;
+            story.run(CID).await;
+            if runs {
+                let running = story.members[BOB].start();
+                sleep(Duration::from_secs(60)).await;
+                running.stop().await;
+            } else {
+                story.finish(&[BOB, BOB]).await;
+            }
+            let view = story.members[BOB].group(&story.id).unwrap();
+            assert_eq!((view.status, view.provisional), (Status::Active, false), "{joins_branch}, {runs}");
+            story.assert_bob_is_back().await;
+        });
+    }
+}

@@ -286,6 +286,87 @@ fn a_lost_decision_of_a_revoked_device_counts_only_if_its_own_site_retired_it_af
     assert_eq!(states.map(|state| counts("bob/2", state)), [false, true, false, true]);
 }
 
+fn record_lost(log: &mut Replica, seq: u8, author: &str, acts: &[Act], (position, queued): (u64, &[u8])) {
+    let seen = Seen { position, queued: queued.iter().map(|id| EntryId([*id; 32])).collect() };
+    let (id, parent, author) = (EntryId([seq; 32]), StateId([100 + seq; 32]), device(author));
+    let statement = Statement { acts: acts.iter().cloned().collect(), seen };
+    let handshake = match acts == [Act::Remove(author.person().clone())] {
+        true => Handshake::stated_leave(id, parent, author, statement),
+        false => Handshake::stated(id, parent, author, statement),
+    };
+    log.record(seq.into(), 1, &handshake, Outcome::Lost(AuthorDevice::Current));
+}
+
+#[test]
+fn a_person_who_is_invited_again_keeps_the_devices_that_the_inviter_does_not_know() {
+    let bob = device("bob").person().clone();
+    for is_excluded in [false, true] {
+        let mut log = Side::start().log;
+        if is_excluded {
+            record_lost(&mut log, 2, "ann", &[Act::Exclude(device("bob/2"))], (1, &[]));
+        }
+        record_lost(&mut log, 3, "eve", &[Act::Remove(bob.clone())], (1, &[]));
+        record_lost(&mut log, 4, "dee", &[Act::Invite(bob.clone()), Act::Admit(device("bob/1"))], (1, &[3]));
+        assert_eq!(log.awaits(device("bob/2").client()), !is_excluded);
+    }
+}
+
+#[test]
+fn a_repeated_proposal_to_leave_overrides_no_invitation_that_has_followed_the_first() {
+    let eve = device("eve").person().clone();
+    // Without the first proposal it is a new request, and with the invitation's id its author has used the Welcome.
+    for (named, stays) in [(&[2][..], true), (&[], false), (&[2, 3], false)] {
+        let mut log = Side::start().log;
+        record_lost(&mut log, 2, "eve", &[Act::Remove(eve.clone())], (1, &[]));
+        record_lost(&mut log, 3, "dee", &[Act::Invite(eve.clone()), Act::Admit(device("eve"))], (1, &[2]));
+        let repair = Handshake {
+            purpose: Purpose::Repair { position: 3 },
+            ..Handshake::link(EntryId([4; 32]), StateId([0; 32]))
+        };
+        log.record(4, 1, &repair, Outcome::Won(&Side::start().tree));
+        record_lost(&mut log, 5, "eve", &[Act::Remove(eve.clone())], (4, named));
+        assert_eq!(log.holds(&Act::Invite(eve.clone())), stays, "{named:?}");
+    }
+}
+
+/// Eve removes Bob aboard, and again ashore. Dee invites him after she has seen one of the two copies.
+#[test]
+fn a_removal_that_its_author_repeats_counts_once_in_every_order() {
+    let bob = device("bob").person().clone();
+    let (removal, invitation) = (Act::Remove(bob.clone()), Act::Invite(bob));
+    let (original, repetition) = (EntryId([1; 32]), EntryId([2; 32]));
+    let play = |order: &str, repeater: &str| {
+        let mut log = Side::start().log;
+        for (seq, step) in (2..).zip(order.split(' ')) {
+            let state = |act: &Act, position, queued: &[EntryId]| Statement {
+                acts: [act.clone()].into(),
+                seen: Seen { position, queued: queued.iter().copied().collect() },
+            };
+            let (id, author, mut statement) = match step {
+                "original" => (original, "eve", state(&removal, 1, &[])),
+                "repetition" => (repetition, repeater, state(&removal, 1, &[])),
+                "invitation-aboard" => (EntryId([3; 32]), "dee", state(&invitation, 1, &[original])),
+                _ => (EntryId([3; 32]), "dee", state(&invitation, seq - 1, &[])),
+            };
+            if id == repetition {
+                statement.repeat(original);
+            }
+            let handshake = Handshake::stated(id, StateId([0; 32]), device(author), statement);
+            log.record(seq, 1, &handshake, Outcome::Lost(AuthorDevice::Current));
+            log = Replica::decode(&log.encode()).unwrap();
+        }
+        log.holds(&invitation)
+    };
+    for order in ["original", "repetition", "original repetition", "repetition original"] {
+        assert!(!play(order, "eve"), "{order}");
+    }
+    assert!(play("repetition original invitation-aboard", "eve"));
+    for order in ["original invitation-aboard repetition", "repetition invitation-ashore original"] {
+        assert!(play(order, "eve"), "{order}");
+        assert!(!play(order, "ann"), "nobody can repeat or use up another person's decision: {order}");
+    }
+}
+
 #[test]
 fn a_replica_that_started_later_reports_an_override_when_its_repair_arrives() {
     let tree =

@@ -14,6 +14,7 @@ use futures::{FutureExt, StreamExt};
 use group_log::{
     ChainError, Content, EntryId,
     fork::{BranchEntry, Item, Mark},
+    merge::SignedStatement,
 };
 use prost::Message;
 use service_kit::backoff::Backoff;
@@ -24,11 +25,14 @@ use crate::{
     error::Error,
     groups::{
         common::wire,
-        demls::{self, Followed},
+        demls::{self, Followed, Learned},
     },
-    limits::{BRANCH_IDS, CALL_TIMEOUT, FOLLOW_BATCH_ENTRIES, KNOWN_BESIDE_CURSOR, KNOWN_BRANCH_ENTRIES},
+    limits::{
+        BRANCH_IDS, CALL_TIMEOUT, FOLLOW_BATCH_ENTRIES, KNOWN_BESIDE_CURSOR, KNOWN_BRANCH_ENTRIES,
+        LOST_BRANCH_WAIT,
+    },
     model::CallError,
-    runtime::{Instant, timeout},
+    runtime::{Instant, sleep_until, timeout},
     store::{BranchWelcome, Delivered, Durability, GroupRecord, Status, branch_entries},
     transport::CallStream,
 };
@@ -265,11 +269,13 @@ impl GroupDriver<'_> {
         let are_own_messages = entries
             .iter()
             .all(|(entry, _)| entry.author == *me && matches!(entry.content, Content::Application { .. }));
+        let mut may_be_out = false;
         self.with_durability(durability(are_own_messages), |work| {
             let work = work.branching()?;
             gateway.into_iter().for_each(|id| work.fork.note_gateway(id));
             for (entry, encoded) in &entries {
-                demls::learn(work, entry, encoded, me)?;
+                let is_unread = demls::learn(work, entry, encoded, me)? == Learned::NotEntitled;
+                may_be_out |= is_unread && SignedStatement::removes(&entry.content, me);
             }
             if let Some((gateway, (last, _))) = gateway.zip(entries.last())
                 && progress.membership.is_some()
@@ -279,6 +285,10 @@ impl GroupDriver<'_> {
             }
             Ok(())
         })?;
+        if may_be_out {
+            // The gateway lists this client's leaf as due if that removal still holds.
+            self.note_revoked();
+        }
         self.limit_invitation(Retries::Never).await
     }
 
@@ -356,9 +366,15 @@ impl GroupDriver<'_> {
         let (mut progress, request) = (Progress::new(&record), self.subscription(record)?);
         progress.is_following = true;
         let mut stream = self.subscribe_shared(handle, request).await?;
+        let mut waits_until = None;
         loop {
             let first = tokio::select! {
                 biased;
+                () = sleep_until(waits_until.unwrap_or_else(Instant::now)), if waits_until.is_some() => {
+                    waits_until = None;
+                    Box::pin(self.catch_up_or_resync()).await?;
+                    continue;
+                }
                 first = stream.next() => first,
                 () = self.until_invitation_loses_state() => None,
                 () = self.until_added_again(progress.membership) => None,
@@ -366,9 +382,13 @@ impl GroupDriver<'_> {
             let Some(first) = first else { return Ok(()) };
             Box::pin(self.process_batch(first, &mut stream, &mut progress)).await?;
             backoff.reset();
-            if !self.follows() {
+            let record = self.record()?;
+            if !record.takes_part() || record.has_lost_its_place() {
                 return Ok(());
             }
+            // The gateway refuses a client without a leaf, and says what it should do. One that is served may wait for no Welcome at all.
+            waits_until = (record.status == Status::Waiting)
+                .then(|| waits_until.unwrap_or(Instant::now() + LOST_BRANCH_WAIT));
         }
     }
 

@@ -91,14 +91,34 @@ impl GroupDriver<'_> {
     pub(super) async fn resync(&self, run: &mut Run) -> Result<Flow, Error> {
         if self.record()?.status == Status::Waiting && !run.is_out_of_place {
             run.has_looked_for_welcome = true;
+            // In this order, because a Welcome is in the inbox as soon as its leaf is in the log.
+            let has_leaf = Box::pin(self.has_leaf_in_log()).await?;
             if self.rejoins_by_welcome().await? {
                 run.log = Log::Stale;
+            } else if has_leaf && self.record()?.status == Status::Waiting {
+                // It has passed over that leaf's Welcome for a later one, whose branch has lost. No member would add it again.
+                self.check_inbox_is_whole().await?;
+                let record = self.record()?;
+                self.begin_to_join(
+                    ExternalJoinReason::OwnGroup,
+                    record.inviter.filter(|_| record.unconfirmed),
+                )
+                .await?;
             }
             return Ok(Flow::Next);
         }
         self.find_way_back().await?;
         (run.is_out_of_place, run.log) = (false, Log::Unknown);
         Ok(Flow::Next)
+    }
+
+    /// Whether a quorum confirms that the log has a leaf with this client's key. If so, the client reads up to there.
+    async fn has_leaf_in_log(&self) -> Result<bool, Error> {
+        let Ok((_, newest)) = self.newest_state(ExternalJoinReason::Invited).await else { return Ok(false) };
+        if !newest.read().is_ok_and(|of| ExternalJoinReason::Resync.check(&of.tree, self.me()).is_ok()) {
+            return Ok(false);
+        }
+        self.catch_up(newest.seq).await.map(|()| true)
     }
 
     async fn find_way_back(&self) -> Result<(), Error> {

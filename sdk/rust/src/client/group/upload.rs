@@ -2,7 +2,8 @@
 //! gateway that is lost.
 //!
 //! Entries are uploaded in their order of arrival, because readers keep only a few skipped keys, and a reply
-//! must follow its message.
+//! must follow its message. Changes of members and roles keep their order even if the gateway refuses one of them: a later one may replace
+//! it, carry it out, or take the permission from its author.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
 
@@ -10,11 +11,7 @@ use concordat_proto::{
     gateway::v1::{Mode, OfferBranchEntriesRequest, OfferBranchEntriesResponse, UploadBranchEntriesRequest},
     log::v1 as pb,
 };
-use group_log::{
-    Content, EntryId, StateId,
-    fork::BranchEntry,
-    merge::{Act, SignedStatement},
-};
+use group_log::{EntryId, StateId, flags::Flags, merge::SignedStatement};
 use prost::Message;
 
 use super::GroupDriver;
@@ -30,6 +27,18 @@ use crate::{
     },
 };
 
+/// What one pass over the undecided entries has not brought to the gateway.
+#[derive(Default)]
+struct Lacking {
+    has_any: bool,
+    /// All later messages are withheld too, because they may answer it.
+    has_message: bool,
+    /// The gateway has refused a change that a site may still report.
+    has_change: bool,
+    /// The changes that wait for that one.
+    withheld: BTreeSet<EntryId>,
+}
+
 impl GroupDriver<'_> {
     /// Uploads the undecided entries that the gateway lacks. If it cannot take them now, they are offered
     /// again with the next connection.
@@ -39,7 +48,7 @@ impl GroupDriver<'_> {
                 tracing::debug!(%error, "the gateway does not take branch entries now");
                 None
             }
-            is_whole => Some(is_whole?),
+            lacking => Some(!lacking?.has_any),
         };
         self.state().may_lack_messages.store(is_whole != Some(true), Relaxed);
         if is_whole == Some(false) { Box::pin(self.settle_stranded()).await } else { Ok(()) }
@@ -99,7 +108,7 @@ impl GroupDriver<'_> {
         Ok(())
     }
 
-    /// Whether the gateway denies the upload of a commit that leads to `state`.
+    /// Whether the gateway denies the upload of a commit that leads to `state`, or of a change that has to precede it.
     pub(super) async fn denies_upload(&self, state: StateId) -> Result<bool, Error> {
         let body = |id: &EntryId| self.with_store(|store| branch_entries::body(store.db(), self.group, id));
         let (mut path, mut next) = (Vec::new(), Some(EntryId::from(state)));
@@ -110,7 +119,12 @@ impl GroupDriver<'_> {
         }
         let missing = self.offer(path.iter().copied()).await?.missing;
         let oldest = path.iter().rfind(|id| missing.contains(&id.to_bytes()));
-        let Some(commit) = oldest.map(body).transpose()?.flatten() else { return Ok(false) };
+        let Some((id, commit)) = oldest.zip(oldest.map(body).transpose()?.flatten()) else {
+            return Ok(false);
+        };
+        if is_change(&commit) && self.offer_all().await?.withheld.contains(id) {
+            return Ok(true);
+        }
         let request = UploadBranchEntriesRequest { group_id: self.group.to_bytes(), entries: vec![commit] };
         match self.transport().upload_branch_entries(request).await {
             Err(denial) if denial.reason == Some(pb::Reason::PermissionDenied) => {
@@ -121,14 +135,13 @@ impl GroupDriver<'_> {
         }
     }
 
-    /// Returns whether the gateway has all undecided entries now.
-    async fn offer_all(&self) -> Result<bool, Error> {
+    async fn offer_all(&self) -> Result<Lacking, Error> {
+        let mut lacking = Lacking::default();
         if self.with_store(|store| branch_entries::newest_undecided(store.db(), self.group, 1))?.is_empty() {
-            return Ok(true);
+            return Ok(lacking);
         }
         let mut uploaded = self.record()?.fork.and_then(|fork| fork.uploaded);
-        let (mut after, mut is_whole) = (uploaded.map_or(0, |uploaded| uploaded.arrival), true);
-        let mut withholds = false;
+        let mut after = uploaded.map_or(0, |uploaded| uploaded.arrival);
         loop {
             let page = self
                 .with_store(|store| branch_entries::undecided(store.db(), self.group, after, BRANCH_IDS))?;
@@ -144,15 +157,15 @@ impl GroupDriver<'_> {
                 after = 0;
                 continue;
             }
-            let Some(last) = page.last() else { return Ok(is_whole) };
+            let Some(last) = page.last() else { return Ok(lacking) };
             after = last.arrival;
-            is_whole &= self.upload_missing(&page, answer, &mut withholds).await?;
-            if let Some(gateway) = gateway.filter(|_| is_whole) {
+            self.upload_missing(&page, answer, &mut lacking).await?;
+            if let Some(gateway) = gateway.filter(|_| !lacking.has_any) {
                 let uploaded = Some(Uploaded { gateway, arrival: after });
                 self.with_record(|record| record.fork.iter_mut().for_each(|fork| fork.uploaded = uploaded))?;
             }
             if page.len() < BRANCH_IDS {
-                return Ok(is_whole);
+                return Ok(lacking);
             }
         }
     }
@@ -168,16 +181,14 @@ impl GroupDriver<'_> {
             .await
     }
 
-    /// Returns whether the gateway has all of `page` now. Once the client `withholds` a message, it withholds all later ones, because they
-    /// may answer it.
     async fn upload_missing(
         &self,
         page: &[Undecided],
         answer: OfferBranchEntriesResponse,
-        withholds: &mut bool,
-    ) -> Result<bool, Error> {
+        lacking: &mut Lacking,
+    ) -> Result<(), Error> {
         if answer.missing.is_empty() {
-            return Ok(true);
+            return Ok(());
         }
         // The gateway's log lacks earlier messages of these senders. Its readers would skip their keys, and
         // most of those would be gone when the log arrives. An older gateway does not say where its log ends.
@@ -195,7 +206,7 @@ impl GroupDriver<'_> {
         if moved > self.record()?.fork.and_then(|fork| fork.moved_up_to) {
             self.with_record(|record| record.fork.iter_mut().for_each(|fork| fork.moved_up_to = moved))?;
         }
-        let (mut entries, mut bytes, mut is_whole) = (Vec::new(), 0, true);
+        let (mut entries, mut bytes) = (Vec::new(), 0);
         for known in missing {
             // The log may have recorded it meanwhile.
             let body = self.with_store(|store| branch_entries::body(store.db(), self.group, &known.id))?;
@@ -211,23 +222,26 @@ impl GroupDriver<'_> {
                 entry.content,
                 Some(pb::Content { content: Some(pb::content::Content::Application(_)) })
             );
-            if is_message && (*withholds || skips_keys) {
-                (*withholds, is_whole) = (true, false);
+            if is_message && (lacking.has_message || skips_keys) {
+                (lacking.has_message, lacking.has_any) = (true, true);
                 continue;
             }
             if bytes + entry.encoded_len() > UPLOAD_BRANCH_BYTES {
-                is_whole &= self.upload_branches(std::mem::take(&mut entries)).await?;
+                self.upload_branches(std::mem::take(&mut entries), lacking).await?;
                 bytes = 0;
             }
             bytes += entry.encoded_len();
-            entries.push(entry);
+            entries.push((known.id, entry));
         }
-        Ok(self.upload_branches(entries).await? && is_whole)
+        self.upload_branches(entries, lacking).await
     }
 
-    /// Returns whether the gateway took all entries. An error ends the upload, so that no later entry
-    /// overtakes these.
-    async fn upload_branches(&self, entries: Vec<pb::BranchEntry>) -> Result<bool, CallError> {
+    /// An error ends the upload, so that no later entry overtakes these.
+    async fn upload_branches(
+        &self,
+        entries: Vec<(EntryId, pb::BranchEntry)>,
+        lacking: &mut Lacking,
+    ) -> Result<(), Error> {
         let upload = async |entries| {
             let request = UploadBranchEntriesRequest { group_id: self.group.to_bytes(), entries };
             match self.transport().upload_branch_entries(request).await {
@@ -235,29 +249,36 @@ impl GroupDriver<'_> {
                 uploaded => uploaded.map(|_| true),
             }
         };
-        if entries.is_empty() || upload(entries.clone()).await? {
-            return Ok(true);
+        let all = || entries.iter().map(|(_, entry)| entry.clone()).collect();
+        if entries.len() > 1 && !lacking.has_change && upload(all()).await? {
+            return Ok(());
         }
-        if entries.len() == 1 {
-            return Ok(false);
-        }
-        // An entry that the gateway cannot place must not block the others. Only a decision that replaces it waits, because it would be
-        // overridden if it reached the log first.
-        let mut lacking = BTreeSet::new();
-        for entry in entries {
-            let read = BranchEntry::try_from(entry.clone()).ok();
-            if read.as_ref().is_some_and(|of| replaces_any(of, &lacking)) || !upload(vec![entry]).await? {
-                lacking.insert(read.map(|of| of.id()));
+        // An entry that the gateway cannot place must not block the others.
+        for (id, entry) in entries {
+            let (is_change, parent) = (is_change(&entry), StateId::from_slice(&entry.parent_state_id));
+            if is_change && lacking.has_change {
+                lacking.withheld.insert(id);
+            } else if !upload(vec![entry]).await? {
+                lacking.has_any = true;
+                // Nothing waits for an evicted gateway.
+                if let (true, Ok(parent)) = (is_change, parent) {
+                    lacking.has_change = !self.with_branches(|work| Ok(work.is_cut_off(&id, &parent)))?;
+                }
             }
         }
-        Ok(lacking.is_empty())
+        Ok(())
     }
 }
 
-fn replaces_any(entry: &BranchEntry, earlier: &BTreeSet<Option<EntryId>>) -> bool {
-    let Content::Commit(commit) = &entry.content else { return false };
-    SignedStatement::of(&commit.message).is_some_and(|SignedStatement { statement, .. }| {
-        statement.acts.iter().any(Act::allows)
-            && statement.seen.queued.iter().any(|id| earlier.contains(&Some(*id)))
-    })
+/// Whether an entry decides something, or may carry out an undecided decision.
+fn is_change(entry: &pb::BranchEntry) -> bool {
+    let message = match entry.content.as_ref().and_then(|content| content.content.as_ref()) {
+        Some(pb::content::Content::Commit(commit)) => &commit.message,
+        Some(pb::content::Content::Proposal(proposal)) => &proposal.message,
+        _ => return false,
+    };
+    match SignedStatement::of(message) {
+        Some(signed) => !signed.statement.acts.is_empty() || signed.statement.seen.position == 0,
+        None => Flags::of(message).has(Flags::REPAIR),
+    }
 }

@@ -142,7 +142,7 @@ impl GroupDriver<'_> {
             && wire::kind(welcome.kind)? == GroupKind::Demls
             && self.record().map_or(true, has_left);
         if is_new {
-            self.enter_lost_branch().await?;
+            self.enter_lost_branch(welcome.seq).await?;
         }
         match self.need_for(&welcome).await? {
             Need::None => Ok(is_new && self.follows()),
@@ -273,16 +273,19 @@ impl GroupDriver<'_> {
         self.with_branches(|work| Ok(work.is_after_removal(&state)))
     }
 
-    /// An invitation may repeat one that was made on a branch. The earlier Welcome decrypts the messages of
-    /// that branch.
-    async fn enter_lost_branch(&self) -> Result<(), Error> {
+    /// The invitation in the entry `seq` may repeat one that was made on a branch. The earlier Welcome decrypts the messages of
+    /// that branch. A branch that forks later is read with the log.
+    async fn enter_lost_branch(&self, seq: u64) -> Result<(), Error> {
         let request = ReadBranchEntriesRequest {
             group_id: self.group.to_bytes(),
             entry_ids: Vec::new(),
             with_lost_welcome: true,
         };
         let used = self.record().ok().and_then(|record| record.fork?.welcome);
-        let is_new = |welcome: &PendingWelcome| used.is_none_or(|used| used.state[..] != welcome.state_id);
+        let is_new = |welcome: &PendingWelcome| {
+            used.is_none_or(|used| used.state[..] != welcome.state_id)
+                && welcome.fork_point.as_ref().is_none_or(|fork| fork.seq < seq)
+        };
         let entered = match self.retry(|| self.transport().read_branch_entries(request.clone())).await {
             Ok(answer) => match answer.lost_welcome.filter(|welcome| welcome.seq == 0 && is_new(welcome)) {
                 Some(welcome) => self.join_by(welcome, false).await,

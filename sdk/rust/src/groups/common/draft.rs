@@ -1,6 +1,8 @@
 //! From intents to a commit: each is checked against the state that this client acts in, and the commit is built in the same transaction.
 
-use group_log::{StateId, person::person_of, roles::Right};
+use std::collections::BTreeSet;
+
+use group_log::{EntryId, StateId, person::person_of, roles::Right};
 use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
 
@@ -37,7 +39,9 @@ pub(crate) struct Committer<'a> {
 
 fn draft_of<'a>(rows: impl IntoIterator<Item = &'a StoredIntent>) -> Draft {
     let mut draft = Draft { is_decision: true, is_new: true, ..Draft::default() };
+    let mut originals = BTreeSet::new();
     for row in rows {
+        originals.extend((!row.rides_along()).then(|| EntryId::from_slice(&row.original).ok()));
         draft.is_new &= row.rides_along() || (row.is_by_user() && !row.is_repeat);
         let intent = &mut draft.intent;
         intent.proposals |= row.is_by_user();
@@ -63,6 +67,7 @@ fn draft_of<'a>(rows: impl IntoIterator<Item = &'a StoredIntent>) -> Draft {
             _ => {}
         }
     }
+    draft.original = originals.pop_first().flatten().filter(|_| originals.is_empty());
     draft
 }
 

@@ -7,6 +7,7 @@ use std::{
 
 use demls::public_keys::has_valid_keys;
 use group_log::{
+    EntryId,
     flags::Flags,
     merge::{Device, Replica},
     roles::{Role, Roles},
@@ -47,6 +48,8 @@ pub(crate) struct Draft {
     pub(crate) is_decision: bool,
     /// The user has just asked for all of it, so none of it repeats an earlier decision.
     pub(crate) is_new: bool,
+    /// The commit on a branch that has made all of its changes already.
+    pub(crate) original: Option<EntryId>,
     /// The roster that it moves the tree towards. With `intent.update`, the commit also sets its roles.
     pub(crate) repairs: Option<Arc<Replica>>,
 }

@@ -105,11 +105,24 @@ impl BranchWork<'_> {
     }
 
     /// Queues this client's removals and bans in the `lacking` commits again, if it has left their branch. Returns whether there were any.
+    ///
+    /// The log would then refuse the target's own decisions among those commits, so such a removal keeps its place until a message waits.
     pub(crate) fn repeat_own_removals(&mut self, lacking: &BTreeSet<EntryId>) -> bool {
         let is_carried = |at: StateId| lacking.contains(&at.into()) && !self.stands_after(&at);
-        let keys = self
-            .intents
-            .keys(|row| row.action.removes().is_some() && row.provisional_in().is_some_and(is_carried));
+        let is_urgent = self.outbox.iter().any(OutboxItem::is_said);
+        let authors = self.undecided_handshakes().filter_map(|of| match &of.purpose {
+            Purpose::Decision { author, statement, .. }
+                if !is_urgent && lacking.contains(&of.entry) && !statement.acts.is_empty() =>
+            {
+                Some(author.client().as_bytes())
+            }
+            _ => None,
+        });
+        let authors = BTreeSet::from_iter(authors);
+        let keys = self.intents.keys(|row| {
+            row.action.removes().is_some_and(|target| !authors.iter().any(|author| target.covers(author)))
+                && row.provisional_in().is_some_and(is_carried)
+        });
         self.intents.repeat_removals(|row| keys.contains(&row.key()));
         !keys.is_empty()
     }
@@ -142,7 +155,7 @@ impl BranchWork<'_> {
     }
 
     /// Whether this client has deleted all states of an entry's branch.
-    pub(super) fn is_cut_off(&self, id: &EntryId, parent: &StateId) -> bool {
+    pub(crate) fn is_cut_off(&self, id: &EntryId, parent: &StateId) -> bool {
         !self.line(parent).chain([id.as_state()]).any(|at| self.states.contains(&at))
     }
 

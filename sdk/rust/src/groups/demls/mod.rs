@@ -35,7 +35,7 @@ mod verdicts;
 mod work;
 
 pub(crate) use self::{
-    branch::learn,
+    branch::{Learned, learn},
     commit::{answered_provisionally, build_commit},
     create::create,
     fallback::{Fallback, gateway_is_behind},

@@ -36,6 +36,9 @@ pub(crate) fn encrypt(
     };
     item.set_message(message, epoch, current);
     item.note_first_entry();
+    if item.kind == OutboxKind::Leave {
+        work.fork.note_proposal_to_leave(item.entry_id());
+    }
     work.store_again(current, opened)
 }
 

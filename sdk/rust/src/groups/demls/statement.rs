@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use group_log::{
-    ClientId, Content, EntryId, StateId,
+    ClientId, EntryId, StateId,
     flags::Flags,
-    fork::BranchEntry,
     merge::{Act, Author, Device, Person, Purpose, Replica, Seen, SignedStatement, Statement, Tree},
     roles::{Right, Rights, Role},
 };
@@ -17,9 +16,7 @@ use super::{roster::tree_of, work::BranchWork};
 use crate::{
     error::Error,
     groups::common::{Draft, Plan, devices, identity::Identity, roles},
-    limits::MAX_SEEN_DECISIONS,
     model::{MemberId, RoleChange, backlog::Backlogs},
-    store::branch_entries,
 };
 
 /// The acts of a removal, among the `known` devices. A person goes with their last device.
@@ -147,6 +144,7 @@ impl BranchWork<'_> {
         if !added.is_empty() || statement.acts.iter().any(Act::allows) {
             statement.seen.queued.extend(self.seen_restrictions());
         }
+        draft.original.into_iter().for_each(|original| statement.repeat(original));
         let is_in_log = self.fork.current() == Some(parent)
             && self.undecided_handshakes().all(|of| of.acts().next().is_none());
         let is_justified = !statement.acts.is_empty() || (is_in_log && !devices(mls).any(is_unjustified));
@@ -181,18 +179,7 @@ impl BranchWork<'_> {
             queued.extend(outlook.promotions_of(&Person::of(me.client_id())));
         }
         // It names the earlier proposals of the same request, so that it overrides no invitation which has replaced those.
-        for id in branch_entries::newest_own_messages(self.db, &self.group, MAX_SEEN_DECISIONS)? {
-            let body =
-                branch_entries::body(self.db, &self.group, &id)?.map(BranchEntry::try_from).transpose()?;
-            match body {
-                Some(BranchEntry { parent, content: Content::Proposal { .. }, .. })
-                    if welcome.is_none_or(|of| of == parent || !self.descends(&of, &parent)) =>
-                {
-                    queued.insert(id)
-                }
-                _ => break,
-            };
-        }
+        queued.extend(self.fork.proposals_to_leave());
         let seen = Seen { position: self.anchor(&parent), queued };
         self.sign(Statement { acts, seen }, &self.backlog_to_leave(me.client_id())?, parent, me)
     }

@@ -197,6 +197,9 @@ impl<'a> BranchWork<'a> {
         if self.has_roster_changed {
             rosters::write(self.db, &self.group, self.merged.as_ref())?;
         }
+        if !self.record.leaving {
+            self.fork.forget_proposals_to_leave();
+        }
         self.record.fork = Some(self.fork.clone());
         let has_new_status =
             self.record_before.as_ref().and_then(GroupRecord::exclusion) != self.record.exclusion();
