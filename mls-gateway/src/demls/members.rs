@@ -173,13 +173,13 @@ impl Group {
 
     /// Whether a client is shown an entry of a branch: one that was made in a state that it was in, or that leads to one. A member of the
     /// log is also shown the handshakes from while a branch had it out. It would otherwise carry out removals that have been undone.
-    /// Everybody is shown their own removal, also from another branch than theirs.
+    /// Everybody is shown their own removals and invitations, also from another branch than theirs.
     pub(crate) async fn shows(
         self: &Arc<Self>,
         client: &ClientId,
         entry: &BranchEntry,
     ) -> Result<bool, StoreError> {
-        if self.is_in(client, &[entry.parent]).await? || SignedStatement::removes(&entry.content, client) {
+        if self.is_in(client, &[entry.parent]).await? || SignedStatement::concerns(&entry.content, client) {
             return Ok(true);
         }
         let state = if entry.is_commit() { entry.id().as_state() } else { entry.parent };

@@ -6,6 +6,7 @@ use super::{
     Act, Device, Handshake, Person, Provisional, Purpose, Register, Replica, Roster, Seen, Statement,
     Succession, Tree,
     register::{Value, Write},
+    repetition::Repetition,
     replica::Known,
 };
 use crate::{
@@ -17,6 +18,8 @@ use crate::{
 
 /// Version 1 lacks what follows the fields in `structs!`.
 const VERSION: u8 = 2;
+/// Of a replica that has repetitions, which follow. Any other stays readable for older versions.
+const VERSION_WITH_REPETITIONS: u8 = 3;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -25,16 +28,17 @@ pub(super) trait Stored: Sized {
     fn read(reader: &mut Reader<'_>) -> Decoded<Self>;
 }
 
+/// `read_rest` gets the version, which is at most `newest`.
 fn decode<T: Stored>(
-    what: &'static str,
+    (what, newest): (&'static str, u8),
     bytes: &[u8],
-    read_rest: impl FnOnce(&mut T, &mut Reader<'_>) -> Decoded<()>,
+    read_rest: impl FnOnce(&mut T, &mut Reader<'_>, u8) -> Decoded<()>,
 ) -> Decoded<T> {
-    let version = if bytes.first() == Some(&1) { 1 } else { VERSION };
+    let version = bytes.first().copied().filter(|version| (1..newest).contains(version)).unwrap_or(newest);
     let mut reader = Reader::new(what, version, bytes)?;
     let mut value = T::read(&mut reader)?;
-    if version == VERSION {
-        read_rest(&mut value, &mut reader)?;
+    if version >= VERSION {
+        read_rest(&mut value, &mut reader, version)?;
     }
     reader.finish(what).map(|()| value)
 }
@@ -42,13 +46,21 @@ fn decode<T: Stored>(
 impl Replica {
     /// Encodes the replica of a log for storage.
     pub fn encode(&self) -> Vec<u8> {
-        self.gone.write(self.fold.roster.doubts.write(self.write(Writer::new(VERSION)))).finish()
+        let write =
+            |version| self.gone.write(self.fold.roster.doubts.write(self.write(Writer::new(version))));
+        match self.repetitions.is_empty() {
+            true => write(VERSION).finish(),
+            false => self.repetitions.write(write(VERSION_WITH_REPETITIONS)).finish(),
+        }
     }
 
     /// Decodes the output of [`Replica::encode`].
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
-        decode("roster", bytes, |replica: &mut Self, reader| {
+        decode(("roster", VERSION_WITH_REPETITIONS), bytes, |replica: &mut Self, reader, version| {
             (replica.fold.roster.doubts, replica.gone) = (Stored::read(reader)?, Stored::read(reader)?);
+            if version == VERSION_WITH_REPETITIONS {
+                replica.repetitions = Stored::read(reader)?;
+            }
             Ok(())
         })
     }
@@ -62,7 +74,7 @@ impl Handshake {
 
     /// Decodes the output of [`Handshake::encode`].
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
-        decode("handshake", bytes, |handshake: &mut Self, reader| {
+        decode(("handshake", VERSION), bytes, |handshake: &mut Self, reader, _| {
             Stored::read(reader).map(|succession| handshake.succession = succession)
         })
     }
@@ -108,9 +120,9 @@ impl<K: Stored + Ord, V: Stored> Stored for BTreeMap<K, V> {
     }
 }
 
-/// The fields in this order. One after a semicolon is stored apart.
+/// The fields in this order. Those after a semicolon are stored apart.
 macro_rules! structs {
-    ($($name:ident { $($field:ident),* $(; $apart:ident)? })*) => {$(
+    ($($name:ident { $($field:ident),* $(; $apart:ident)* })*) => {$(
         impl Stored for $name {
             fn write(&self, writer: Writer) -> Writer {
                 $(let writer = self.$field.write(writer);)*
@@ -118,7 +130,7 @@ macro_rules! structs {
             }
 
             fn read(reader: &mut Reader<'_>) -> Decoded<Self> {
-                Ok($name { $($field: Stored::read(reader)?,)* $($apart: Default::default())? })
+                Ok($name { $($field: Stored::read(reader)?,)* $($apart: Default::default(),)* })
             }
         }
     )*};
@@ -133,7 +145,8 @@ structs! {
     Value { allows, writes, decided }
     Tree { devices, roles }
     Known { entry, parent, author, is_commit, is_canonical }
-    Replica { fold, tree, awaited, known; gone }
+    Replica { fold, tree, awaited, known; gone; repetitions }
+    Repetition { original, copy, author, acts }
 }
 
 /// The variant's number, and its one field.

@@ -148,11 +148,11 @@ impl Act {
         }
     }
 
-    /// Returns whether the act takes out a device with this id.
-    pub(super) fn removes_client(&self, client: &ClientId) -> bool {
+    /// Returns whether the act lets in or takes out a device with this id.
+    pub(super) fn concerns(&self, client: &ClientId) -> bool {
         match self {
-            Act::Exclude(excluded) => excluded.client() == client,
-            Act::Remove(person) | Act::Ban(person) => *person == Person::of(client),
+            Act::Admit(device) | Act::Exclude(device) => device.client() == client,
+            Act::Invite(person) | Act::Remove(person) | Act::Ban(person) => *person == Person::of(client),
             _ => false,
         }
     }

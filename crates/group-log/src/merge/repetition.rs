@@ -1,9 +1,25 @@
 //! Restrictions that their author states again, because the gateway that has the first commit is out of reach.
 //!
-//! Invariant: a decision counts once, at the place where the log first has any of its copies. Whoever has seen one copy has seen all.
+//! Invariant: each act of a decision counts once, at the place where the log first has any copy of it. Whoever has seen one copy has seen all.
 
-use super::{Act, Decision, Handshake, Purpose, Replica, Statement, replica::Known};
+use std::collections::BTreeSet;
+
+use super::{Act, Decision, Handshake, Person, Purpose, Replica, Statement};
 use crate::ids::EntryId;
+
+/// How many repetitions a replica remembers, and how many acts each may have. Any other counts as a new decision, which is the restrictive
+/// choice.
+const MAX_REPETITIONS: usize = 64;
+const MAX_REPEATED_ACTS: usize = 256;
+
+/// A handshake that has repeated some or all acts of an earlier one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Repetition {
+    pub(super) original: EntryId,
+    pub(super) copy: EntryId,
+    pub(super) author: Person,
+    pub(super) acts: BTreeSet<Act>,
+}
 
 /// An id that no entry has. Older parties ignore it, and take the statement for a new decision.
 fn marker(mut original: EntryId) -> EntryId {
@@ -12,38 +28,71 @@ fn marker(mut original: EntryId) -> EntryId {
 }
 
 impl Statement {
-    /// Says that the statement only repeats the removals and bans of an earlier commit by the same person.
+    /// Says that the statement only repeats removals and bans of an earlier commit by the same person.
     pub fn repeat(&mut self, original: EntryId) {
-        if !self.acts.is_empty() && !self.acts.iter().any(Act::allows) {
+        if self.only_restricts() {
             self.seen.queued.extend([original, marker(original)]);
         }
     }
 
     fn original(&self) -> Option<EntryId> {
         let queued = &self.seen.queued;
-        let original = queued.iter().find(|id| queued.contains(&marker(**id)))?;
-        (!self.acts.iter().any(Act::allows)).then_some(*original)
+        queued.iter().find(|id| queued.contains(&marker(**id))).copied().filter(|_| self.only_restricts())
+    }
+
+    fn only_restricts(&self) -> bool {
+        (1..=MAX_REPEATED_ACTS).contains(&self.acts.len()) && !self.acts.iter().any(Act::allows)
     }
 }
 
 impl Replica {
-    /// Drops the restrictions of a decision that has been folded already. A repetition that comes first takes its original's id.
-    pub(super) fn count_once(&mut self, handshake: &Handshake, decision: &mut Decision, is_canonical: bool) {
+    /// Drops the acts of a decision that another copy of it has made, and adds the copies of what it has seen.
+    pub(super) fn count_once(&mut self, handshake: &Handshake, decision: &mut Decision) {
         let Purpose::Decision { author, statement, .. } = &handshake.purpose else { return };
-        let entry = statement.original().unwrap_or(handshake.entry);
-        if self.author_of(&entry) == Some(author.person()) {
-            return decision.acts.retain(Act::allows);
+        let (author, original) = (author.person(), statement.original());
+        // If this copy is refused, another may still count.
+        let counts = |act: &Act| {
+            let roster = self.roster();
+            roster.check_authority(&decision.author, act).and_then(|()| roster.check_target(act)).is_ok()
+        };
+        let repetition = original
+            .filter(|_| !self.roster().is_too_old(&decision.seen) && decision.acts.iter().all(counts))
+            .map(|original| Repetition {
+                original,
+                copy: handshake.entry,
+                author: author.clone(),
+                acts: decision.acts.clone(),
+            });
+
+        if original.is_some_and(|original| self.author_of(&original) == Some(author)) {
+            decision.acts.clear();
         }
-        // If this copy is refused, the original may still count.
-        let counts = |act| self.roster().check_authority(&decision.author, act).is_ok();
-        if entry != handshake.entry
-            && self.known.iter().all(|known| known.entry != entry)
-            && !self.roster().is_too_old(&decision.seen)
-            && decision.acts.iter().all(counts)
-        {
-            decision.entry = entry;
-            let (parent, author) = (handshake.parent, Some(author.person().clone()));
-            self.known.push_back(Known { entry, parent, author, is_commit: true, is_canonical });
+        let first = original.unwrap_or(handshake.entry);
+        for earlier in self.repetitions.iter().filter(|of| of.original == first && of.author == *author) {
+            decision.acts.retain(|act| !earlier.acts.contains(act));
         }
+        let copies = self.copies_of_seen(decision);
+        decision.seen.queued.extend(copies);
+
+        self.repetitions.extend(repetition);
+        self.repetitions.drain(..self.repetitions.len().saturating_sub(MAX_REPETITIONS));
+    }
+
+    /// Anybody can claim to repeat any entry, so a copy stands for its original only if both have the same author.
+    fn copies_of_seen(&self, Decision { acts, seen, .. }: &Decision) -> Vec<EntryId> {
+        if self.repetitions.is_empty() {
+            return Vec::new();
+        }
+        let written = BTreeSet::from_iter(acts.iter().flat_map(Act::registers));
+        let is_seen = |of: &&Repetition| {
+            (seen.queued.contains(&of.original) || seen.queued.contains(&of.copy))
+                && of.acts.iter().flat_map(Act::registers).any(|register| written.contains(&register))
+        };
+        let decisions =
+            BTreeSet::from_iter(self.repetitions.iter().filter(is_seen).map(|of| (of.original, &of.author)));
+        let copies = self.repetitions.iter().filter(|of| decisions.contains(&(of.original, &of.author)));
+        let originals =
+            decisions.iter().filter(|(original, author)| self.author_of(original) == Some(*author));
+        copies.map(|of| of.copy).chain(originals.map(|(original, _)| *original)).collect()
     }
 }

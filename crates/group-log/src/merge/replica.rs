@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
     Act, Author, Decision, Device, Handshake, Notice, Person, Provisional, Purpose, Refusal, Register,
-    Roster, Seen, Statement, Tree, register::Write,
+    Roster, Seen, Statement, Tree, register::Write, repetition::Repetition,
 };
 use crate::{
     ids::{ClientId, EntryId, StateId},
@@ -28,6 +28,8 @@ pub struct Replica {
     /// The devices that have lost their leaves without a decision, each with the sequence number of that commit: a member's last ones in
     /// the log, and an admin's on a branch.
     pub(super) gone: BTreeMap<Device, u64>,
+    /// The newest handshakes that have repeated a decision.
+    pub(super) repetitions: VecDeque<Repetition>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +83,8 @@ impl Replica {
     /// Starts from the state at the sequence number `seq`. It has no opinion on decisions that were made without knowing that state.
     pub fn new(seq: u64, tree: Tree) -> Self {
         let fold = Provisional::new(Roster::new(seq, tree.people(), tree.roles.as_ref()), seq);
-        Replica { fold, tree, awaited: BTreeSet::new(), known: VecDeque::new(), gone: BTreeMap::new() }
+        let (awaited, known, gone, repetitions) = Default::default();
+        Replica { fold, tree, awaited, known, gone, repetitions }
     }
 
     /// Returns the roster.
@@ -294,7 +297,7 @@ impl Replica {
             .filter(|_| is_canonical || !self.is_needless_succession(handshake));
         let mut notices = Vec::new();
         if let Some(decision) = &mut decision {
-            self.count_once(handshake, decision, is_canonical);
+            self.count_once(handshake, decision);
             // Somebody who returns does not get their old role back.
             self.drop_absent_members(!is_canonical, |person, _| {
                 decision.acts.contains(&Act::Invite(person.clone()))
@@ -348,7 +351,9 @@ impl Replica {
             return None;
         }
         seen.queued.extend(self.ancestors(handshake, anchor));
-        if !handshake.is_commit && seen.position >= self.roster().horizon && self.has_returned(author, &seen)
+        if !handshake.is_commit
+            && seen.position >= self.roster().horizon
+            && self.has_returned(author, &seen, &statement.seen.queued)
         {
             return None;
         }
@@ -398,8 +403,8 @@ impl Replica {
     }
 
     /// Whether a proposal to leave belongs to an earlier membership. Any member can upload a copy of an old one, and a device that does not
-    /// know of its new invitation repeats its own.
-    fn has_returned(&self, device: &Device, seen: &Seen) -> bool {
+    /// know of its new invitation repeats its own. `stated` is what it has seen apart from its ancestors.
+    fn has_returned(&self, device: &Device, seen: &Seen, stated: &BTreeSet<EntryId>) -> bool {
         let value = self.roster().value(&Register::Member(device.person().clone()));
         let is_canonical = |entry| self.known.iter().all(|known| known.entry != entry || known.is_canonical);
         let has_old_leaf = self.awaited.contains(device)
@@ -412,13 +417,14 @@ impl Replica {
         let before_welcome = self.known.iter().rev().skip_while(|known| !is_named(known, true));
         let before_welcome = BTreeSet::from_iter(before_welcome.map(|known| known.entry));
         // A repetition has seen no more than the first proposal, whichever state it is made in.
-        let since_first = self.known.iter().skip_while(|known| !is_named(known, false));
+        let since_first =
+            self.known.iter().skip_while(|known| known.is_commit || !stated.contains(&known.entry));
         let since_first = BTreeSet::from_iter(since_first.map(|known| known.entry));
         let is_seen = |write: &Write| {
             let is_among = |entries: &BTreeSet<_>| write.entry.is_some_and(|of| entries.contains(&of));
             (write.is_in(seen) && !is_among(&since_first)) || is_among(&before_welcome)
         };
-        let is_repeated = !since_first.is_empty();
+        let is_repeated = self.known.iter().any(|known| is_named(known, false));
         let is_later = |write: &Write| is_repeated || has_old_leaf || write.entry.is_none_or(is_canonical);
         // While an invitation that it has seen still holds, the membership is the same.
         value.allows && value.writes.iter().any(is_later) && !value.writes.iter().any(is_seen)

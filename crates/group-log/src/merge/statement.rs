@@ -57,15 +57,14 @@ impl SignedStatement {
         Self::decode(split_authenticated_data(flags::authenticated_data(message)?)?.0).ok()
     }
 
-    /// Returns whether a commit or a proposal states the removal of a client. The signature is not verified.
-    pub fn removes(content: &Content, client: &ClientId) -> bool {
+    /// Returns whether a commit or a proposal states the removal or the invitation of a client. The signature is not verified.
+    pub fn concerns(content: &Content, client: &ClientId) -> bool {
         let message = match content {
             Content::Commit(commit) => &commit.message,
             Content::Proposal { message } => message,
             _ => return false,
         };
-        Self::of(message)
-            .is_some_and(|signed| signed.statement.acts.iter().any(|act| act.removes_client(client)))
+        Self::of(message).is_some_and(|signed| signed.statement.acts.iter().any(|act| act.concerns(client)))
     }
 
     /// Returns the `authenticated_data` with this statement, followed by the other fields of the protobuf message.

@@ -329,7 +329,23 @@ fn a_repeated_proposal_to_leave_overrides_no_invitation_that_has_followed_the_fi
     }
 }
 
-/// Eve removes Bob aboard, and again ashore. Dee invites him after she has seen one of the two copies.
+#[test]
+fn somebody_who_has_left_and_returned_can_leave_again() {
+    let (eve, mut log) = (device("eve"), Side::start().log);
+    let leave = |id: u8, anchor| {
+        Handshake::leave(
+            (EntryId([id; 32]), StateId([100 + id; 32]), anchor),
+            eve.clone(),
+            &Side::start().tree,
+        )
+    };
+    log.record(2, 1, &leave(2, 1), Outcome::Proposed);
+    record_lost(&mut log, 3, "dee", &[Act::Invite(eve.person().clone()), Act::Admit(eve.clone())], (2, &[]));
+    log.record(5, 4, &leave(5, 4), Outcome::Proposed);
+    assert!(log.has_left(eve.person()));
+}
+
+/// Eve removes Bob and Ann aboard, and only Bob again ashore. Dee invites him after she has seen one of the two copies.
 #[test]
 fn a_removal_that_its_author_repeats_counts_once_in_every_order() {
     let bob = device("bob").person().clone();
@@ -346,24 +362,36 @@ fn a_removal_that_its_author_repeats_counts_once_in_every_order() {
                 "original" => (original, "eve", state(&removal, 1, &[])),
                 "repetition" => (repetition, repeater, state(&removal, 1, &[])),
                 "invitation-aboard" => (EntryId([3; 32]), "dee", state(&invitation, 1, &[original])),
+                "invitation-after-repetition" => {
+                    (EntryId([3; 32]), "dee", state(&invitation, 1, &[repetition]))
+                }
                 _ => (EntryId([3; 32]), "dee", state(&invitation, seq - 1, &[])),
             };
             if id == repetition {
                 statement.repeat(original);
+            } else if id == original {
+                statement.acts.insert(Act::Remove(device("ann").person().clone()));
             }
             let handshake = Handshake::stated(id, StateId([0; 32]), device(author), statement);
             log.record(seq, 1, &handshake, Outcome::Lost(AuthorDevice::Current));
             log = Replica::decode(&log.encode()).unwrap();
         }
+        let has_ann = log.holds(&Act::Invite(device("ann").person().clone()));
+        assert_eq!(has_ann, !order.contains("original"), "what is not repeated counts too: {order}");
         log.holds(&invitation)
     };
     for order in ["original", "repetition", "original repetition", "repetition original"] {
         assert!(!play(order, "eve"), "{order}");
     }
     assert!(play("repetition original invitation-aboard", "eve"));
-    for order in ["original invitation-aboard repetition", "repetition invitation-ashore original"] {
+    for order in [
+        "original invitation-aboard repetition",
+        "repetition invitation-ashore original",
+        "original repetition invitation-after-repetition",
+        "repetition original invitation-after-repetition",
+    ] {
         assert!(play(order, "eve"), "{order}");
-        assert!(!play(order, "ann"), "nobody can repeat or use up another person's decision: {order}");
+        assert!(!play(order, "dee"), "nobody can repeat or use up another person's decision: {order}");
     }
 }
 

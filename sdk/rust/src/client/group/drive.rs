@@ -227,8 +227,6 @@ impl GroupDriver<'_> {
             Ok(Planned::Other(_)) => self.finish(run),
             Err(error) => Err(error),
         };
-        if step != Step::Done || flow.is_err() {
-            tracing::debug! {"{} STEP {step:?} {:?} {:?} {:?}", String::from_utf8_lossy(self.client_id().as_bytes()), run.goal, flow.as_ref().err(), self.record().ok().and_then(|r| r.fork).map(|f| f.repairs)};
         match (flow, step) {
             (Err(error), step) if error.is_out_of_place() && step != Step::Resync => {
                 run.is_out_of_place = true;

@@ -275,7 +275,7 @@ impl GroupDriver<'_> {
             gateway.into_iter().for_each(|id| work.fork.note_gateway(id));
             for (entry, encoded) in &entries {
                 let is_unread = demls::learn(work, entry, encoded, me)? == Learned::NotEntitled;
-                may_be_out |= is_unread && SignedStatement::removes(&entry.content, me);
+                may_be_out |= is_unread && SignedStatement::concerns(&entry.content, me);
             }
             if let Some((gateway, (last, _))) = gateway.zip(entries.last())
                 && progress.membership.is_some()
@@ -286,7 +286,7 @@ impl GroupDriver<'_> {
             Ok(())
         })?;
         if may_be_out {
-            // The gateway lists this client's leaf as due if that removal still holds.
+            // The gateway lists this client's leaf as due if a removal holds.
             self.note_revoked();
         }
         self.limit_invitation(Retries::Never).await
@@ -371,8 +371,8 @@ impl GroupDriver<'_> {
             let first = tokio::select! {
                 biased;
                 () = sleep_until(waits_until.unwrap_or_else(Instant::now)), if waits_until.is_some() => {
-                    waits_until = None;
                     Box::pin(self.catch_up_or_resync()).await?;
+                    waits_until = (self.record()?.status == Status::Waiting).then(|| Instant::now() + LOST_BRANCH_WAIT);
                     continue;
                 }
                 first = stream.next() => first,

@@ -11,7 +11,7 @@ use concordat_proto::{
     gateway::v1::{Mode, OfferBranchEntriesRequest, OfferBranchEntriesResponse, UploadBranchEntriesRequest},
     log::v1 as pb,
 };
-use group_log::{EntryId, StateId, flags::Flags, merge::SignedStatement};
+use group_log::{EntryId, StateId};
 use prost::Message;
 
 use super::GroupDriver;
@@ -122,7 +122,9 @@ impl GroupDriver<'_> {
         let Some((id, commit)) = oldest.zip(oldest.map(body).transpose()?.flatten()) else {
             return Ok(false);
         };
-        if is_change(&commit) && self.offer_all().await?.withheld.contains(id) {
+        if self.with_branches(|work| Ok(work.reportable_changes().contains(id)))?
+            && self.offer_all().await?.withheld.contains(id)
+        {
             return Ok(true);
         }
         let request = UploadBranchEntriesRequest { group_id: self.group.to_bytes(), entries: vec![commit] };
@@ -250,35 +252,25 @@ impl GroupDriver<'_> {
             }
         };
         let all = || entries.iter().map(|(_, entry)| entry.clone()).collect();
-        if entries.len() > 1 && !lacking.has_change && upload(all()).await? {
+        if entries.is_empty() || (entries.len() > 1 && !lacking.has_change && upload(all()).await?) {
             return Ok(());
         }
+        let changes = self.with_branches(|work| Ok(work.reportable_changes()))?;
         // An entry that the gateway cannot place must not block the others.
         for (id, entry) in entries {
-            let (is_change, parent) = (is_change(&entry), StateId::from_slice(&entry.parent_state_id));
+            // A client's roster lacks its own proposal to leave.
+            let is_change = changes.contains(&id)
+                || matches!(
+                    entry.content,
+                    Some(pb::Content { content: Some(pb::content::Content::Proposal(_)) })
+                );
             if is_change && lacking.has_change {
                 lacking.withheld.insert(id);
             } else if !upload(vec![entry]).await? {
                 lacking.has_any = true;
-                // Nothing waits for an evicted gateway.
-                if let (true, Ok(parent)) = (is_change, parent) {
-                    lacking.has_change = !self.with_branches(|work| Ok(work.is_cut_off(&id, &parent)))?;
-                }
+                lacking.has_change |= changes.contains(&id);
             }
         }
         Ok(())
-    }
-}
-
-/// Whether an entry decides something, or may carry out an undecided decision.
-fn is_change(entry: &pb::BranchEntry) -> bool {
-    let message = match entry.content.as_ref().and_then(|content| content.content.as_ref()) {
-        Some(pb::content::Content::Commit(commit)) => &commit.message,
-        Some(pb::content::Content::Proposal(proposal)) => &proposal.message,
-        _ => return false,
-    };
-    match SignedStatement::of(message) {
-        Some(signed) => !signed.statement.acts.is_empty() || signed.statement.seen.position == 0,
-        None => Flags::of(message).has(Flags::REPAIR),
     }
 }

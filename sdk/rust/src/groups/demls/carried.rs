@@ -42,6 +42,12 @@ impl BranchWork<'_> {
         self.undecided_handshakes().map(|handshake| handshake.entry).collect()
     }
 
+    /// The undecided handshakes that decide something or may carry out an undecided decision, apart from those of an evicted gateway.
+    pub(crate) fn reportable_changes(&self) -> BTreeSet<EntryId> {
+        let changes = self.undecided_handshakes().filter(|of| of.repair_position().is_none_or(|at| at == 0));
+        changes.filter(|of| !self.is_cut_off(&of.entry, &of.parent)).map(|of| of.entry).collect()
+    }
+
     /// The devices that these handshakes have removed on another branch to carry out a decision which this client may not have read,
     /// such as a revocation.
     pub(super) fn removed_by_unread_decisions(
@@ -106,10 +112,10 @@ impl BranchWork<'_> {
 
     /// Queues this client's removals and bans in the `lacking` commits again, if it has left their branch. Returns whether there were any.
     ///
-    /// The log would then refuse the target's own decisions among those commits, so such a removal keeps its place until a message waits.
+    /// The log would then refuse the target's own decisions among those commits, so such a removal keeps its place until a post waits.
     pub(crate) fn repeat_own_removals(&mut self, lacking: &BTreeSet<EntryId>) -> bool {
         let is_carried = |at: StateId| lacking.contains(&at.into()) && !self.stands_after(&at);
-        let is_urgent = self.outbox.iter().any(OutboxItem::is_said);
+        let is_urgent = self.outbox.iter().any(|item| item.is_said() || item.is_resend());
         let authors = self.undecided_handshakes().filter_map(|of| match &of.purpose {
             Purpose::Decision { author, statement, .. }
                 if !is_urgent && lacking.contains(&of.entry) && !statement.acts.is_empty() =>
@@ -155,7 +161,7 @@ impl BranchWork<'_> {
     }
 
     /// Whether this client has deleted all states of an entry's branch.
-    pub(crate) fn is_cut_off(&self, id: &EntryId, parent: &StateId) -> bool {
+    pub(super) fn is_cut_off(&self, id: &EntryId, parent: &StateId) -> bool {
         !self.line(parent).chain([id.as_state()]).any(|at| self.states.contains(&at))
     }
 
