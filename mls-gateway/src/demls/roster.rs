@@ -2,14 +2,19 @@
 //!
 //! The fold runs when the roster is needed. A group whose commits cannot be verified has no roster here.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use concordat_proto::log::v1 as pb;
 use group_log::{
     Content, EntryId, EntryKind, Head, Record, StateId, View,
     flags::Flags,
     fork::{BranchEntry, ForkView, Recorded},
-    merge::{AuthorDevice, Device, Handshake, Notice, Outcome, Refusal, Replica, SignedStatement, Tree},
+    merge::{
+        AuthorDevice, Device, Handshake, Notice, Outcome, Person, Refusal, Replica, SignedStatement, Tree,
+    },
 };
 
 use super::{
@@ -18,7 +23,7 @@ use super::{
 };
 use crate::{
     limits::MEMBER_BYTES,
-    mls::Outline,
+    mls::{Outline, PublicState, stored_group_info},
     store::{GroupRows, StoreError},
 };
 
@@ -355,15 +360,33 @@ impl States {
         {
             return Ok(Some(Handshake::commit(place, (author, message), &before, &after)));
         }
-        Ok(Some(match head.device_of(author).zip(SignedStatement::of(message)) {
+        let mut handshake = match head.device_of(author).zip(SignedStatement::of(message)) {
             Some((author, signed))
                 if is_verified || self.verifies_statement(head_state, entry, &signed)? =>
             {
                 Handshake::stated(id, entry.parent, author.clone(), signed.statement)
             }
             _ => link,
-        }))
+        };
+        handshake.added.extend(new_devices_of_members(&entry.content, head));
+        Ok(Some(handshake))
     }
+}
+
+/// The devices that a commit's GroupInfo claims to add for people who have a leaf at the `head`. Awaiting them grants nothing, because a
+/// member's current device may join anyway.
+fn new_devices_of_members(content: &Content, head: &Tree) -> Vec<Device> {
+    let Content::Commit(commit) = content else { return Vec::new() };
+    let (people, clients): (BTreeSet<_>, BTreeSet<_>) =
+        head.devices.iter().map(|of| (of.person(), of.client())).unzip();
+    let recipients = commit.recipients.iter().map(|to| &to.client_id);
+    let new = BTreeSet::from_iter(
+        recipients.filter(|id| !clients.contains(id) && people.contains(&Person::of(id))),
+    );
+    let read = || PublicState::build(&stored_group_info(&commit.group_info).ok()?).ok()?;
+    let leaves = (!new.is_empty()).then(read).flatten().map(|state| state.leaves()).unwrap_or_default();
+    let devices = leaves.into_values().filter_map(|leaf| Some(Device::with_key(leaf.client?, &leaf.key)));
+    devices.filter(|device| new.contains(device.client())).collect()
 }
 
 /// Whether a commit neither changes the tree's members or roles, nor states a decision.

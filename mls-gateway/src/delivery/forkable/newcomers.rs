@@ -226,6 +226,13 @@ impl Forkable {
             let may_join =
                 || delivery.directory.run(Reach::Offline, |accounts| standing(&state, accounts, client));
             Ok::<_, GatewayError>(match self.needs_leaf(delivery, state.merged.as_deref(), client).await? {
+                // A revoked device cannot ask, so this one has signed in at a site that has yet to report it.
+                false
+                    if has_person(&state.members, client)
+                        && state.merged.as_ref().is_some_and(|roster| roster.awaits(client)) =>
+                {
+                    Some(LOST_WAIT)
+                }
                 false => Some(LOST_WITHDRAWN),
                 // While a removal is owed, the commit that makes it also adds the device.
                 true if self.copy.rows.fork()?.owed.is_empty()

@@ -5,14 +5,15 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use mls_client::{
     Rights, Role,
-    app::{App, Delivery, Group, GroupKind, Invitations, NewGroup, Page},
+    app::{App, Delivery, Group, GroupKind, GroupStatus, Invitations, NewGroup, Page},
 };
 use tokio::time::sleep;
 
 use crate::{
-    support::{FaultyTransport, Service, simulate_with_a_site},
+    support::{FaultyTransport, Service, simulate_with_a_site, until},
     timeline_rules::new_app,
 };
 
@@ -246,4 +247,64 @@ fn a_carrier_cannot_take_back_a_restriction_before_the_site_has_reported_it() {
             );
         });
     }
+}
+
+#[test]
+fn a_carriers_invitation_after_an_eviction_outlasts_its_own_removal_at_the_site() {
+    for is_ban in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (apps, [ann, eve, .., dee, pad]) = set_sail(service, true, true).await;
+            match is_ban {
+                true => dee.set_role("eve", Role::Banned).await.unwrap(),
+                false => dee.remove(&["eve"]).await.unwrap(),
+            }
+            restart_at(&apps[4], SHORE).await;
+            dee.post("without Eve").await.unwrap();
+            sleep(A_WHILE).await;
+            service.evict(SHIP).await;
+            ann.update().await.unwrap();
+            sleep(A_WHILE).await;
+            if is_ban {
+                dee.set_role("eve", Role::Member).await.unwrap();
+            }
+            dee.invite(&["eve"]).await.unwrap();
+
+            // The log then adds the pad to the same tree as its branch did, and it has read neither the repetition nor the invitation.
+            // Its Welcome arrives before it has read that commit.
+            let others = || apps.iter().take(5).map(|(app, _)| app);
+            join_all(others().map(App::stop)).await;
+            service.heal().await;
+            until("the pad's branch has lost", || pad.state().unwrap().status == GroupStatus::Joining).await;
+            apps[5].1.faults().entry_pause = Duration::from_secs(1);
+            for app in others() {
+                app.start().await.unwrap();
+                app.run();
+            }
+            sleep(2 * A_WHILE).await;
+            ann.post("at the end").await.unwrap();
+            sleep(A_WHILE).await;
+            assert!(shows(&eve, "at the end") && !shows(&eve, "without Eve"), "is a ban: {is_ban}");
+        });
+    }
+}
+
+#[test]
+fn a_new_device_that_has_left_an_evicted_site_sends_its_post_again() {
+    simulate_with_a_site(async |service| {
+        let (apps, [ann, .., pad]) = set_sail(service, false, true).await;
+        let id = pad.post("aboard").await.unwrap();
+        pad.flush().await.unwrap();
+        restart_at(&apps[5], SHORE).await;
+        sleep(A_WHILE).await;
+        service.evict(SHIP).await;
+        ann.update().await.unwrap();
+        sleep(A_WHILE).await;
+        restart_at(&apps[3], SHORE).await;
+        sleep(A_WHILE).await;
+
+        service.heal().await;
+        sleep(2 * A_WHILE).await;
+        assert!(shows(&ann, "aboard"));
+        assert_eq!(pad.item(&id).unwrap().unwrap().delivery, Delivery::Sent);
+    });
 }

@@ -391,8 +391,38 @@ fn a_removal_that_its_author_repeats_counts_once_in_every_order() {
         "repetition original invitation-after-repetition",
     ] {
         assert!(play(order, "eve"), "{order}");
+    }
+    for order in ["original invitation-aboard repetition", "repetition invitation-ashore original"] {
         assert!(!play(order, "dee"), "nobody can repeat or use up another person's decision: {order}");
     }
+}
+
+/// Eve removes so many people in each of her commits, and repeats them before the log has any.
+fn replica_with_repetitions(commits: u8, people: usize) -> Replica {
+    let mut log = Side::start().log;
+    for id in 0..commits {
+        let acts = (0..people).map(|number| Act::Remove(device(&format!("p{number}")).person().clone()));
+        let mut statement =
+            Statement { acts: acts.collect(), seen: Seen { position: 1, queued: BTreeSet::new() } };
+        statement.repeat(EntryId([id; 32]));
+        let handshake =
+            Handshake::stated(EntryId([128 + id; 32]), StateId([0; 32]), device("eve"), statement);
+        log.record(2 + u64::from(id), 1, &handshake, Outcome::Lost(AuthorDevice::Current));
+    }
+    log
+}
+
+#[test]
+fn a_stored_replica_keeps_its_newest_repetitions() {
+    let sample = include_bytes!("roster-3.sample");
+    assert_eq!(
+        (sample[0], Replica::decode(sample).unwrap().encode()),
+        (3, replica_with_repetitions(2, 2).encode())
+    );
+
+    let [full, beyond] = [64, 100].map(|commits| replica_with_repetitions(commits, 256).encode());
+    assert_eq!(Replica::decode(&beyond).unwrap().encode(), beyond);
+    assert!(beyond.len() < full.len() + full.len() / 100, "{} and {}", full.len(), beyond.len());
 }
 
 #[test]

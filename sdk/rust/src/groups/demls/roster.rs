@@ -146,9 +146,11 @@ impl BranchWork<'_> {
     pub(super) fn rebase_roster(&mut self, state: &StateId, seq: u64) -> Result<(), Error> {
         // They have made the owed removals. A leaf with the same index and name is a new one.
         self.fork.owed.clear();
-        // A roster that has followed the log lacks their decisions, even if they have led back to the same tree.
+        // The roster lacks their decisions, even if they have led to the same tree, unless it has begun in that very state.
+        let is_welcome = self.fork.welcome.is_some_and(|welcome| welcome.state == state.0);
+        let kept = self.decided_roster().filter(|log| is_welcome && is_of_welcome(log));
         if let Some(tree) = self.look_if_held(state, tree_of)?
-            && self.decided_roster().filter(|log| is_of_welcome(log)).is_none_or(|log| *log.tree() != tree)
+            && kept.is_none_or(|log| *log.tree() != tree)
         {
             self.restart_roster(seq, tree);
         }
