@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use super::{Act, Decision, Handshake, Person, Purpose, Replica, Statement};
 use crate::ids::EntryId;
 
-/// How many repetitions a replica remembers, and how many acts each may have. Any other counts as a new decision, which is the restrictive
+/// How many repetitions a replica remembers, and how many acts they may have together. Any other counts as a new decision, which is the restrictive
 /// choice.
 const MAX_REPETITIONS: usize = 64;
-const MAX_REPEATED_ACTS: usize = 256;
+const MAX_REPEATED_ACTS: usize = 512;
 
 /// A handshake that has repeated some or all acts of an earlier one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +75,11 @@ impl Replica {
         decision.seen.queued.extend(copies);
 
         self.repetitions.extend(repetition);
-        self.repetitions.drain(..self.repetitions.len().saturating_sub(MAX_REPETITIONS));
+        while self.repetitions.len() > MAX_REPETITIONS
+            || self.repetitions.iter().map(|of| of.acts.len()).sum::<usize>() > MAX_REPEATED_ACTS
+        {
+            self.repetitions.pop_front();
+        }
     }
 
     /// Anybody can claim to repeat any entry, so a copy stands for its original only if both have the same author.

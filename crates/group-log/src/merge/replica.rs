@@ -305,7 +305,10 @@ impl Replica {
             if let Some(heir) = handshake.succession.as_ref().and_then(|of| of.heir.clone()) {
                 self.fold.roster.put_first([heir]);
             }
-            self.await_old_leaves(decision);
+            // Until the log has the branch, gateways may not know that it has revoked one of those devices.
+            if seq != Write::QUEUED {
+                self.await_old_leaves(decision);
+            }
             notices = match seq {
                 Write::QUEUED => self.fold.push(decision),
                 seq => self.fold.roster.merge(seq, decision),
@@ -448,7 +451,12 @@ impl Replica {
         };
         let registers = handshake.acts().flat_map(Act::registers);
         let writes = registers.flat_map(|register| self.roster().value(&register).writes);
-        writes.filter_map(|write| write.entry.filter(|entry| is_ancestor(entry, write.seq))).collect()
+        let written = writes.filter_map(|write| write.entry.filter(|entry| is_ancestor(entry, write.seq)));
+        // Only one copy of a repeated decision has written anything.
+        let copies = self.repetitions.iter().flat_map(|of| [of.original, of.copy]);
+        written
+            .chain(copies.filter(|entry| handshake.is_commit && line.contains(&entry.as_state())))
+            .collect()
     }
 
     /// Somebody who is invited again keeps every device that still has a leaf, although the inviter may know only some of them and the

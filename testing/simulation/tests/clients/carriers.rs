@@ -308,3 +308,43 @@ fn a_new_device_that_has_left_an_evicted_site_sends_its_post_again() {
         assert_eq!(pad.item(&id).unwrap().unwrap().delivery, Delivery::Sent);
     });
 }
+
+#[test]
+fn a_refused_branch_holds_back_no_removal_from_another_gateway() {
+    const OFFICE: usize = 1;
+    simulate_with_a_site(async |service| {
+        let (apps, [ann, _, laptop, phone, ..]) = set_sail(service, false, true).await;
+        phone.set_role("dee", Role::Admin).await.unwrap();
+        restart_at(&apps[2], OFFICE).await;
+        sleep(A_WHILE).await;
+        service.split(&[0, 1, 2], Some(0)).await;
+        sleep(A_WHILE).await;
+        laptop.remove(&["eve"]).await.unwrap();
+        for place in [OFFICE, SHORE] {
+            restart_at(&apps[4], place).await;
+            sleep(A_WHILE).await;
+        }
+        assert_eq!(ann.state().unwrap().members.len(), 4);
+    });
+}
+
+#[test]
+fn a_carrier_drops_its_unsent_repetition_when_the_site_has_reported() {
+    simulate_with_a_site(async |service| {
+        let (apps, [ann, _, _, phone, dee, _]) = set_sail(service, true, true).await;
+        dee.remove(&["eve"]).await.unwrap();
+        apps[4].1.faults().lose_submissions = true;
+        restart_at(&apps[4], SHORE).await;
+        dee.post("ashore").await.unwrap();
+        sleep(A_WHILE).await;
+        service.heal().await;
+        sleep(A_WHILE).await;
+        apps[4].0.stop().await;
+        phone.invite(&["eve"]).await.unwrap();
+
+        apps[4].1.faults().lose_submissions = false;
+        restart_at(&apps[4], SHORE).await;
+        sleep(A_WHILE).await;
+        assert_eq!(ann.state().unwrap().members.len(), 6);
+    });
+}

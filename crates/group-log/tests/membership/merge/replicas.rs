@@ -306,7 +306,13 @@ fn a_person_who_is_invited_again_keeps_the_devices_that_the_inviter_does_not_kno
             record_lost(&mut log, 2, "ann", &[Act::Exclude(device("bob/2"))], (1, &[]));
         }
         record_lost(&mut log, 3, "eve", &[Act::Remove(bob.clone())], (1, &[]));
-        record_lost(&mut log, 4, "dee", &[Act::Invite(bob.clone()), Act::Admit(device("bob/1"))], (1, &[3]));
+        let acts = [Act::Invite(bob.clone()), Act::Admit(device("bob/1"))];
+        let statement =
+            Statement { acts: acts.clone().into(), seen: Seen { position: 3, queued: BTreeSet::new() } };
+        let undecided = Handshake::stated(EntryId([4; 32]), StateId([0; 32]), device("dee"), statement);
+        let outlook = log.with_queue(3, [(&undecided, 1)], None);
+        assert!(!outlook.awaits(device("bob/2").client()), "the branch may have revoked it");
+        record_lost(&mut log, 4, "dee", &acts, (1, &[3]));
         assert_eq!(log.awaits(device("bob/2").client()), !is_excluded);
     }
 }
@@ -406,7 +412,7 @@ fn replica_with_repetitions(commits: u8, people: usize) -> Replica {
             Statement { acts: acts.collect(), seen: Seen { position: 1, queued: BTreeSet::new() } };
         statement.repeat(EntryId([id; 32]));
         let handshake =
-            Handshake::stated(EntryId([128 + id; 32]), StateId([0; 32]), device("eve"), statement);
+            Handshake::stated(EntryId([128 + id; 32]), StateId([255; 32]), device("eve"), statement);
         log.record(2 + u64::from(id), 1, &handshake, Outcome::Lost(AuthorDevice::Current));
     }
     log
@@ -415,14 +421,24 @@ fn replica_with_repetitions(commits: u8, people: usize) -> Replica {
 #[test]
 fn a_stored_replica_keeps_its_newest_repetitions() {
     let sample = include_bytes!("roster-3.sample");
-    assert_eq!(
-        (sample[0], Replica::decode(sample).unwrap().encode()),
-        (3, replica_with_repetitions(2, 2).encode())
-    );
+    assert_eq!((sample[0], &Replica::decode(sample).unwrap().encode()[..]), (3, &sample[..]));
 
-    let [full, beyond] = [64, 100].map(|commits| replica_with_repetitions(commits, 256).encode());
-    assert_eq!(Replica::decode(&beyond).unwrap().encode(), beyond);
-    assert!(beyond.len() < full.len() + full.len() / 100, "{} and {}", full.len(), beyond.len());
+    let stored = replica_with_repetitions(100, 256).encode();
+    assert_eq!(Replica::decode(&stored).unwrap().encode(), stored);
+    // An original counts again once its repetition is forgotten.
+    let person = device("p0").person().clone();
+    for (original, is_forgotten) in [(99, false), (97, true)] {
+        let mut log = Replica::decode(&stored).unwrap();
+        record_lost(&mut log, 110, "dee", &[Act::Invite(person.clone())], (109, &[]));
+        let statement = Statement {
+            acts: [Act::Remove(person.clone())].into(),
+            seen: Seen { position: 1, queued: BTreeSet::new() },
+        };
+        let handshake =
+            Handshake::stated(EntryId([original; 32]), StateId([255; 32]), device("eve"), statement);
+        log.record(111, 1, &handshake, Outcome::Lost(AuthorDevice::Current));
+        assert_eq!(log.holds(&Act::Remove(person.clone())), is_forgotten);
+    }
 }
 
 #[test]

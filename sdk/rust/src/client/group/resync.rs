@@ -114,6 +114,10 @@ impl GroupDriver<'_> {
 
     /// Whether a quorum confirms that the log has a leaf with this client's key. If so, the client reads up to there.
     async fn has_leaf_in_log(&self) -> Result<bool, Error> {
+        // Only a client with a leaf may offer entries, and that costs less than the tree.
+        if self.offer([]).await.is_err() {
+            return Ok(false);
+        }
         let Ok((_, newest)) = self.newest_state(ExternalJoinReason::Invited).await else { return Ok(false) };
         if !newest.read().is_ok_and(|of| ExternalJoinReason::Resync.check(&of.tree, self.me()).is_ok()) {
             return Ok(false);

@@ -2,8 +2,7 @@
 //! gateway that is lost.
 //!
 //! Entries are uploaded in their order of arrival, because readers keep only a few skipped keys, and a reply
-//! must follow its message. Changes of members and roles keep their order even if the gateway refuses one of them: a later one may replace
-//! it, carry it out, or take the permission from its author.
+//! must follow its message. A change of members or roles also waits for a refused one that it depends on.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
 
@@ -33,9 +32,8 @@ struct Lacking {
     has_any: bool,
     /// All later messages are withheld too, because they may answer it.
     has_message: bool,
-    /// The gateway has refused a change that a site may still report.
-    has_change: bool,
-    /// The changes that wait for that one.
+    handshakes: BTreeSet<EntryId>,
+    /// Those of them that wait for an earlier one.
     withheld: BTreeSet<EntryId>,
 }
 
@@ -122,10 +120,10 @@ impl GroupDriver<'_> {
         let Some((id, commit)) = oldest.zip(oldest.map(body).transpose()?.flatten()) else {
             return Ok(false);
         };
-        if self.with_branches(|work| Ok(work.reportable_changes().contains(id)))?
-            && self.offer_all().await?.withheld.contains(id)
-        {
-            return Ok(true);
+        match self.offer_all().await {
+            Ok(lacking) if lacking.withheld.contains(id) => return Ok(true),
+            Err(Error::Call(_)) => return Ok(false),
+            offered => drop(offered?),
         }
         let request = UploadBranchEntriesRequest { group_id: self.group.to_bytes(), entries: vec![commit] };
         match self.transport().upload_branch_entries(request).await {
@@ -220,11 +218,7 @@ impl GroupDriver<'_> {
                 is_behind
             };
             // A commit may have to refer to a proposal, and handshakes have keys of their own.
-            let is_message = matches!(
-                entry.content,
-                Some(pb::Content { content: Some(pb::content::Content::Application(_)) })
-            );
-            if is_message && (lacking.has_message || skips_keys) {
+            if is_message(&entry) && (lacking.has_message || skips_keys) {
                 (lacking.has_message, lacking.has_any) = (true, true);
                 continue;
             }
@@ -252,25 +246,25 @@ impl GroupDriver<'_> {
             }
         };
         let all = || entries.iter().map(|(_, entry)| entry.clone()).collect();
-        if entries.is_empty() || (entries.len() > 1 && !lacking.has_change && upload(all()).await?) {
+        if entries.is_empty() || (entries.len() > 1 && lacking.handshakes.is_empty() && upload(all()).await?)
+        {
             return Ok(());
         }
-        let changes = self.with_branches(|work| Ok(work.reportable_changes()))?;
         // An entry that the gateway cannot place must not block the others.
         for (id, entry) in entries {
-            // A client's roster lacks its own proposal to leave.
-            let is_change = changes.contains(&id)
-                || matches!(
-                    entry.content,
-                    Some(pb::Content { content: Some(pb::content::Content::Proposal(_)) })
-                );
-            if is_change && lacking.has_change {
-                lacking.withheld.insert(id);
-            } else if !upload(vec![entry]).await? {
+            let is_handshake = !is_message(&entry);
+            let waits =
+                is_handshake && self.with_branches(|work| work.depends_on(&id, &lacking.handshakes))?;
+            if waits || !upload(vec![entry]).await? {
                 lacking.has_any = true;
-                lacking.has_change |= changes.contains(&id);
+                lacking.handshakes.extend(is_handshake.then_some(id));
+                lacking.withheld.extend(waits.then_some(id));
             }
         }
         Ok(())
     }
+}
+
+fn is_message(entry: &pb::BranchEntry) -> bool {
+    matches!(entry.content, Some(pb::Content { content: Some(pb::content::Content::Application(_)) }))
 }

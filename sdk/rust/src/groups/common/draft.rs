@@ -103,6 +103,11 @@ impl Work<'_> {
     pub(crate) fn commit_intents(&mut self, keys: &[Key], by: &Committer<'_>) -> Result<Built, Error> {
         let rows: Vec<_> = self.intents.queued(keys).cloned().collect();
         let draft = draft_of(&rows);
+        if matches!(self, Work::Branching(work) if draft.original.is_some_and(|of| work.is_enforced(&of))) {
+            let done = self.intents.keys(|row| keys.contains(&row.key()) && !row.rides_along());
+            self.intents.complete(&done, &Committed::NothingToDo, None);
+            return Ok(Built::Settled);
+        }
         let changes = match self.look(|mls| check(mls, &self.record, &draft, by.me))? {
             Ok(changes) => changes,
             Err(_) if !by.is_current && !self.record.leaving => return Ok(Built::NeedsLog),

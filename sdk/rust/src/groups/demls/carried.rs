@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use group_log::{
     ClientId, Content, EntryId, StateId, flags,
     fork::BranchEntry,
-    merge::{Act, AuthorDevice, Device, Handshake, Person, Purpose, Replica},
+    merge::{Act, AuthorDevice, Device, Handshake, Person, Purpose, Replica, SignedStatement},
     person::person_of,
 };
 
@@ -23,7 +23,7 @@ use crate::{
     groups::common::roles,
     intents::{Action, Key},
     limits::BRANCH_IDS,
-    model::{Intent, MemberId, MessageId, timeline::Unsent},
+    model::{Intent, MemberId, MessageId, SharedName, timeline::Unsent},
     store::{Notice, OutboxItem, Rank, Status, branch_entries, history, messages, timeline},
 };
 
@@ -42,10 +42,40 @@ impl BranchWork<'_> {
         self.undecided_handshakes().map(|handshake| handshake.entry).collect()
     }
 
-    /// The undecided handshakes that decide something or may carry out an undecided decision, apart from those of an evicted gateway.
-    pub(crate) fn reportable_changes(&self) -> BTreeSet<EntryId> {
-        let changes = self.undecided_handshakes().filter(|of| of.repair_position().is_none_or(|at| at == 0));
-        changes.filter(|of| !self.is_cut_off(&of.entry, &of.parent)).map(|of| of.entry).collect()
+    /// Whether the handshake `id` has to reach the log behind one of the `earlier` ones: it replaces that decision, may carry it out, or takes
+    /// a permission from its author.
+    pub(crate) fn depends_on(&self, id: &EntryId, earlier: &BTreeSet<EntryId>) -> Result<bool, Error> {
+        let body = branch_entries::body(self.db, &self.group, id)?.map(BranchEntry::try_from).transpose()?;
+        // It would be overridden even if the earlier one came from an evicted gateway, whose handshakes the roster has dropped.
+        if let Some(BranchEntry { content: Content::Commit(commit), .. }) = body
+            && let Some(SignedStatement { statement, .. }) = SignedStatement::of(&commit.message)
+            && statement.acts.iter().any(Act::allows)
+            && !statement.seen.queued.is_disjoint(earlier)
+        {
+            return Ok(true);
+        }
+        let Some(later) = self.undecided_handshakes().find(|of| of.entry == *id) else { return Ok(false) };
+        let restricts = |author: &Device| {
+            later.acts().any(|act| match act {
+                Act::Withhold(_) => true,
+                Act::Demote(person) => person == author.person(),
+                act => act.removes(author),
+            })
+        };
+        let mut earlier = self.undecided_handshakes().filter(|of| earlier.contains(&of.entry));
+        Ok(earlier.any(|of| match &of.purpose {
+            Purpose::Decision { author, statement, .. } if !statement.acts.is_empty() => {
+                (later.repair_position() == Some(0) || restricts(author))
+                    && !self.is_cut_off(&of.entry, &of.parent)
+            }
+            _ => false,
+        }))
+    }
+
+    /// Whether the log has recorded an own decision, and gateways enforce its verdict. A repetition could then only undo later changes.
+    pub(crate) fn is_enforced(&self, decision: &EntryId) -> bool {
+        !self.record.has_unverified_leaves()
+            && self.decided_roster().is_some_and(|log| log.author_of(decision).is_some())
     }
 
     /// The devices that these handshakes have removed on another branch to carry out a decision which this client may not have read,
@@ -112,10 +142,14 @@ impl BranchWork<'_> {
 
     /// Queues this client's removals and bans in the `lacking` commits again, if it has left their branch. Returns whether there were any.
     ///
-    /// The log would then refuse the target's own decisions among those commits, so such a removal keeps its place until a post waits.
+    /// The log would then refuse the target's own decisions among those commits, so such a removal keeps its place until a message waits.
     pub(crate) fn repeat_own_removals(&mut self, lacking: &BTreeSet<EntryId>) -> bool {
         let is_carried = |at: StateId| lacking.contains(&at.into()) && !self.stands_after(&at);
-        let is_urgent = self.outbox.iter().any(|item| item.is_said() || item.is_resend());
+        // A name that is only told again to a new member can wait.
+        let is_urgent = self
+            .outbox
+            .iter()
+            .any(|item| item.is_said() || item.is_resend() || SharedName::of(item) > self.record.name);
         let authors = self.undecided_handshakes().filter_map(|of| match &of.purpose {
             Purpose::Decision { author, statement, .. }
                 if !is_urgent && lacking.contains(&of.entry) && !statement.acts.is_empty() =>
