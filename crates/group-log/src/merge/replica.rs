@@ -305,10 +305,7 @@ impl Replica {
             if let Some(heir) = handshake.succession.as_ref().and_then(|of| of.heir.clone()) {
                 self.fold.roster.put_first([heir]);
             }
-            // Until the log has the branch, gateways may not know that it has revoked one of those devices.
-            if seq != Write::QUEUED {
-                self.await_old_leaves(decision);
-            }
+            self.await_old_leaves(decision);
             notices = match seq {
                 Write::QUEUED => self.fold.push(decision),
                 seq => self.fold.roster.merge(seq, decision),

@@ -306,13 +306,7 @@ fn a_person_who_is_invited_again_keeps_the_devices_that_the_inviter_does_not_kno
             record_lost(&mut log, 2, "ann", &[Act::Exclude(device("bob/2"))], (1, &[]));
         }
         record_lost(&mut log, 3, "eve", &[Act::Remove(bob.clone())], (1, &[]));
-        let acts = [Act::Invite(bob.clone()), Act::Admit(device("bob/1"))];
-        let statement =
-            Statement { acts: acts.clone().into(), seen: Seen { position: 3, queued: BTreeSet::new() } };
-        let undecided = Handshake::stated(EntryId([4; 32]), StateId([0; 32]), device("dee"), statement);
-        let outlook = log.with_queue(3, [(&undecided, 1)], None);
-        assert!(!outlook.awaits(device("bob/2").client()), "the branch may have revoked it");
-        record_lost(&mut log, 4, "dee", &acts, (1, &[3]));
+        record_lost(&mut log, 4, "dee", &[Act::Invite(bob.clone()), Act::Admit(device("bob/1"))], (1, &[3]));
         assert_eq!(log.awaits(device("bob/2").client()), !is_excluded);
     }
 }

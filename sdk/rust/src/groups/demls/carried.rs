@@ -94,11 +94,21 @@ impl BranchWork<'_> {
 
     /// Whether a leaf in the current state is among those `removed`, and no branch has added its device again.
     pub(super) fn is_retired_elsewhere(
+        &self,
         removed: &BTreeSet<&[u8]>,
         outlook: &Replica,
         device: &Device,
     ) -> bool {
-        removed.contains(device.client().as_bytes()) && !outlook.awaits(device.client())
+        removed.contains(device.client().as_bytes())
+            && (!outlook.awaits(device.client()) || self.is_left_out_of_invitation(device))
+    }
+
+    /// Whether a branch has invited a device's owner again, but not that device. The roster then awaits it, although it may be revoked.
+    pub(super) fn is_left_out_of_invitation(&self, device: &Device) -> bool {
+        let (client, invitation) = (device.client(), Act::Invite(device.person().clone()));
+        self.decided_roster().is_some_and(|log| !log.awaits(client))
+            && self.undecided_handshakes().flat_map(Handshake::acts).any(|act| *act == invitation)
+            && self.undecided_handshakes().flat_map(|of| &of.added).all(|added| added.client() != client)
     }
 
     /// `lacking` are the undecided handshakes that the gateway lacks.
@@ -128,7 +138,7 @@ impl BranchWork<'_> {
         let devices = self.look_at(state, tree_of)?.devices;
         let (waiting, staying): (BTreeSet<_>, BTreeSet<_>) = devices.into_iter().partition(|device| {
             self.must_remove(&outlook, device)
-                || (Self::is_retired_elsewhere(&unread, &outlook, device) && device.client().as_bytes() != me)
+                || (self.is_retired_elsewhere(&unread, &outlook, device) && device.client().as_bytes() != me)
         });
         let people: BTreeSet<_> = staying.iter().map(Device::person).collect();
         let is_confirmed = |device: &&Device| match outlook.excludes(device) {

@@ -138,7 +138,11 @@ impl BranchWork<'_> {
             let id = device.client().as_bytes();
             match self.must_remove(&outlook, device) {
                 true => own.contains(id) || !log.excludes(device),
-                false => own.contains(id) && unread.contains(id) && !outlook.awaited().contains(device),
+                false => {
+                    own.contains(id)
+                        && unread.contains(id)
+                        && (!outlook.awaited().contains(device) || self.is_left_out_of_invitation(device))
+                }
             }
         };
         let unrepaired = self.look_at(fallback, tree_of)?.devices.into_iter().filter(is_unrepaired);

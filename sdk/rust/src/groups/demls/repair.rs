@@ -51,7 +51,7 @@ impl BranchWork<'_> {
             // The commit of a proposal removes its leaf, and names an heir.
             let proposed = proposed_for_removal(mls);
             let retired = admitted.iter().filter(|(leaf, of)| {
-                *leaf != mls.own_leaf_index() && Self::is_retired_elsewhere(&unread, &outlook, of)
+                *leaf != mls.own_leaf_index() && self.is_retired_elsewhere(&unread, &outlook, of)
             });
             let surplus: Vec<_> = excluded
                 .iter()

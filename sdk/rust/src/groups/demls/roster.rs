@@ -387,7 +387,7 @@ impl BranchWork<'_> {
         };
         let unread = self.removed_by_unread_decisions(|_| true);
         let waits = |device: &Device| {
-            (outlook.excludes(device) || Self::is_retired_elsewhere(&unread, &outlook, device))
+            (outlook.excludes(device) || self.is_retired_elsewhere(&unread, &outlook, device))
                 && !log.excludes(device)
         };
         if !outlook.tree().devices.iter().any(waits) {
