@@ -380,6 +380,8 @@ pub(crate) const SITE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) const SITE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Clients that one ListGoneMembers asks about, or names as new devices.
 pub(crate) const NEWCOMERS_MAX: usize = 256;
+/// Invitees of whom one ListGoneMembers asks whether they have been members. Each takes a read from a node.
+pub(crate) const ASKED_INVITEES_MAX: usize = 64;
 /// Commits whose verdicts one ListGoneMembers asks for.
 pub(crate) const ASKED_DECISIONS_MAX: usize = 64;
 

@@ -10,8 +10,9 @@ use concordat_proto::{
         ListOwnGroupsRequest, ListOwnGroupsResponse, WriteRecordRequest,
     },
     log::v1::{AccountRecord, Participation, Reason},
-    ordering::v1::{AnswerGroup, Command, WriteRecord, change_account::Change, command},
+    ordering::v1::{AnswerGroup, Command, RosterQuery, WriteRecord, change_account::Change, command},
 };
+use futures::{StreamExt, TryStreamExt, stream};
 use group_log::{
     ClientId,
     account_records::{self, Usage},
@@ -26,7 +27,7 @@ use crate::{
     directory::presented,
     error::GatewayError,
     identity::Principal,
-    limits::DIRECTORY_SHARD,
+    limits::{ASKED_INVITEES_MAX, DIRECTORY_SHARD, LISTED_GROUPS_AT_ONCE},
 };
 
 impl Delivery {
@@ -200,6 +201,35 @@ impl Delivery {
             listed.repeatable = group.repeatable(self, &request.lost_invitees).await?;
             listed.refused = group.refused(request.decisions).await?;
         }
+        listed.former_members = Box::pin(self.former_members(&group, request.invitees)).await?;
         Ok(listed)
+    }
+
+    /// Those of these people or devices that have been in the group, and are out now.
+    async fn former_members(&self, group: &Group, invitees: Vec<Bytes>) -> Result<Vec<Bytes>, GatewayError> {
+        if invitees.len() > ASKED_INVITEES_MAX {
+            return Err(GatewayError::bad_field(
+                "invitees",
+                format!("at most {ASKED_INVITEES_MAX}"),
+                invitees.len(),
+            ));
+        } else if invitees.is_empty() {
+            return Ok(invitees);
+        }
+        let members = &*group.members(self, Freshness::Current).await?;
+        let ask = |id: Bytes| async move {
+            let invitee = convert::client_id("invitees", id.clone()).map_err(GatewayError::bad_wire)?;
+            let query = RosterQuery { client_id: id.clone(), ..RosterQuery::default() };
+            let past =
+                self.cluster.reader.roster(group.id(), query, true).await?.standing.unwrap_or_default();
+            let is_former = match has_person(members, &invitee) {
+                true => invitee != invitee.person() && past.has_joined && !members.contains(&invitee),
+                false => past.person_has_joined || past.has_joined,
+            };
+            Ok::<_, GatewayError>(is_former.then_some(id))
+        };
+        let answers: Vec<_> =
+            stream::iter(invitees).map(ask).buffered(LISTED_GROUPS_AT_ONCE).try_collect().await?;
+        Ok(answers.into_iter().flatten().collect())
     }
 }

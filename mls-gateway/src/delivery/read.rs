@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use concordat_proto::{
+    convert::LOST_JOIN,
     gateway::v1::{
         GetGroupInfoRequest, GetGroupInfoResponse, GetHeadRequest, GetHeadResponse, GetRatchetTreeRequest,
         GetRatchetTreeResponse, ListGroupsRequest, ListGroupsResponse, ListedGroup, ReadEntriesRequest,
@@ -11,7 +12,7 @@ use concordat_proto::{
     ordering::v1::{ClientGroup, RosterQuery},
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use group_log::{ClientId, group_info};
+use group_log::{ChainHash, ClientId, group_info};
 use prost::Message;
 
 use super::{Delivery, Group, group_id, subscription::canonical};
@@ -43,7 +44,13 @@ impl Delivery {
         }
         // So that a stranger has no page read. What is shown is decided afterwards, by the members as they are then.
         let check = || group.require_reader(self, reader, seq, Freshness::ANY);
-        self.check_access(&group, request.linearizable, check).await?;
+        match self.check_access(&group, request.linearizable, check).await {
+            // Clients ask with a read that is not linearizable whether they should join.
+            Err(refusal @ GatewayError::BranchLost(LOST_JOIN)) if request.linearizable => {
+                return Box::pin(self.page_before_joining(&group, reader, cursor, max)).await?.ok_or(refusal);
+            }
+            allowed => allowed?,
+        }
         let mut page = match group.page(self, cursor, max, request.linearizable).await {
             Err(error) if error.oldest_kept().is_some() => {
                 // The advice to resync is for members.
@@ -74,6 +81,23 @@ impl Delivery {
         }
         page.entries.truncate(shown);
         Ok(ReadEntriesResponse { head: None, ..page })
+    }
+
+    /// A device that joins by itself first reads the rest of its lost branch, which is in the log's marks. `None` if nothing is left to read.
+    async fn page_before_joining(
+        &self,
+        group: &Group,
+        reader: &ClientId,
+        cursor @ (seq, _): (u64, Option<ChainHash>),
+        max: u32,
+    ) -> Result<Option<ReadEntriesResponse>, GatewayError> {
+        if !matches!(group, Group::Forkable(group) if group.follows_lost_fork(reader, seq)?) {
+            return Ok(None);
+        }
+        match group.page(self, cursor, max, true).await {
+            Err(error) if error.oldest_kept().is_some() => Ok(None),
+            page => Ok(Some(page?).filter(|page| !page.entries.is_empty())),
+        }
     }
 
     /// A linearizable call is refused only on a copy that a quorum has confirmed. That may have gone before the copy had the caller's addition.

@@ -253,6 +253,7 @@ impl States {
                 self.branch_handshake(id, &body, anchor, (&record.state_after, folded.replica.tree()))?
             {
                 folded.record((seq, anchor), &handshake, Outcome::Lost(author));
+                folded.edit().note_intruders(anchor, &handshake, &body.author, author);
             }
         }
         let anchor = seq_of_epoch(&self.rows, record.epoch)?;

@@ -139,6 +139,21 @@ test("a removal that a resync reveals withdraws an invitation", async (t) => {
   assert.equal(await hasTarget(), false)
 })
 
+test("a resync withdraws the invitation of somebody who has come and gone in the skipped entries", async (t) => {
+  const { line, toms, id, other, group, restart, resync, hasTarget } = await scene(t)
+  line.weather = losing(/^Claim/)
+  await assert.rejects(group().invite(id, other.client.id), { isTemporary: true })
+  await restart(
+    async () => {
+      await toms.invite(id)
+      await toms.remove(id)
+    },
+    losing(/^(Read|Subscribe|ClaimKeyPackage$)/),
+  )
+  await resync()
+  assert.equal(await hasTarget(), false)
+})
+
 test("a resync keeps a pending removal, which is made before the next message", async (t) => {
   const { line, target, id, group, resync } = await scene(t)
   await group().invite(id)

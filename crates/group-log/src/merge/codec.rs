@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{
     Act, Device, Handshake, Person, Provisional, Purpose, Register, Replica, Roster, Seen, Statement,
     Succession, Tree,
+    absence::{Absences, Intruder, Return},
     register::{Value, Write},
     repetition::Repetition,
     replica::Known,
@@ -20,6 +21,8 @@ use crate::{
 const VERSION: u8 = 2;
 /// Of a replica that has repetitions, which follow. Any other stays readable for older versions.
 const VERSION_WITH_REPETITIONS: u8 = 3;
+/// Of a replica that has absences, which follow the repetitions.
+const VERSION_WITH_ABSENCES: u8 = 4;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -48,18 +51,22 @@ impl Replica {
     pub fn encode(&self) -> Vec<u8> {
         let write =
             |version| self.gone.write(self.fold.roster.doubts.write(self.write(Writer::new(version))));
-        match self.repetitions.is_empty() {
-            true => write(VERSION).finish(),
-            false => self.repetitions.write(write(VERSION_WITH_REPETITIONS)).finish(),
+        match (self.repetitions.is_empty(), self.absences == Absences::default()) {
+            (true, true) => write(VERSION).finish(),
+            (false, true) => self.repetitions.write(write(VERSION_WITH_REPETITIONS)).finish(),
+            (_, false) => self.absences.write(self.repetitions.write(write(VERSION_WITH_ABSENCES))).finish(),
         }
     }
 
     /// Decodes the output of [`Replica::encode`].
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
-        decode(("roster", VERSION_WITH_REPETITIONS), bytes, |replica: &mut Self, reader, version| {
+        decode(("roster", VERSION_WITH_ABSENCES), bytes, |replica: &mut Self, reader, version| {
             (replica.fold.roster.doubts, replica.gone) = (Stored::read(reader)?, Stored::read(reader)?);
-            if version == VERSION_WITH_REPETITIONS {
+            if version >= VERSION_WITH_REPETITIONS {
                 replica.repetitions = Stored::read(reader)?;
+            }
+            if version >= VERSION_WITH_ABSENCES {
+                replica.absences = Stored::read(reader)?;
             }
             Ok(())
         })
@@ -145,7 +152,10 @@ structs! {
     Value { allows, writes, decided }
     Tree { devices, roles }
     Known { entry, parent, author, is_commit, is_canonical }
-    Replica { fold, tree, awaited, known; gone; repetitions }
+    Replica { fold, tree, awaited, known; gone; repetitions; absences }
+    Absences { returns, intruders }
+    Intruder { anchor, person }
+    Return { register, removed_at }
     Repetition { original, copy, author, acts }
 }
 

@@ -15,6 +15,7 @@
 //!
 //! Gateways and clients each keep a [`Replica`], into which they fold every [`Handshake`].
 
+mod absence;
 mod codec;
 mod decision;
 mod doubt;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: each act of a decision counts once, at the place where the log first has any copy of it. Whoever has seen one copy has seen all.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Act, Decision, Handshake, Person, Purpose, Replica, Statement};
 use crate::ids::EntryId;
@@ -78,7 +78,18 @@ impl Replica {
         while self.repetitions.len() > MAX_REPETITIONS
             || self.repetitions.iter().map(|of| of.acts.len()).sum::<usize>() > MAX_REPEATED_ACTS
         {
-            self.repetitions.pop_front();
+            // One member must not displace the repetitions of the others.
+            let mut weights = BTreeMap::<&Person, usize>::new();
+            for of in &self.repetitions {
+                *weights.entry(&of.author).or_default() +=
+                    of.acts.len() + MAX_REPEATED_ACTS / MAX_REPETITIONS;
+            }
+            let heaviest = weights.values().max();
+            let Some(oldest) = self.repetitions.iter().position(|of| weights.get(&of.author) == heaviest)
+            else {
+                break;
+            };
+            self.repetitions.remove(oldest);
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
     Act, Author, Decision, Device, Handshake, Notice, Person, Provisional, Purpose, Refusal, Register,
-    Roster, Seen, Statement, Tree, register::Write, repetition::Repetition,
+    Roster, Seen, Statement, Tree, absence::Absences, register::Write, repetition::Repetition,
 };
 use crate::{
     ids::{ClientId, EntryId, StateId},
@@ -30,6 +30,7 @@ pub struct Replica {
     pub(super) gone: BTreeMap<Device, u64>,
     /// The newest handshakes that have repeated a decision.
     pub(super) repetitions: VecDeque<Repetition>,
+    pub(super) absences: Absences,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,8 +84,8 @@ impl Replica {
     /// Starts from the state at the sequence number `seq`. It has no opinion on decisions that were made without knowing that state.
     pub fn new(seq: u64, tree: Tree) -> Self {
         let fold = Provisional::new(Roster::new(seq, tree.people(), tree.roles.as_ref()), seq);
-        let (awaited, known, gone, repetitions) = Default::default();
-        Replica { fold, tree, awaited, known, gone, repetitions }
+        let (awaited, known, gone, repetitions, absences) = Default::default();
+        Replica { fold, tree, awaited, known, gone, repetitions, absences }
     }
 
     /// Returns the roster.
@@ -295,7 +296,7 @@ impl Replica {
         let mut decision = self
             .decision(seq, anchor, handshake, outcome)
             .filter(|_| is_canonical || !self.is_needless_succession(handshake));
-        let mut notices = Vec::new();
+        let (mut notices, mut returns) = (Vec::new(), Vec::new());
         if let Some(decision) = &mut decision {
             self.count_once(handshake, decision);
             // Somebody who returns does not get their old role back.
@@ -306,12 +307,14 @@ impl Replica {
                 self.fold.roster.put_first([heir]);
             }
             self.await_old_leaves(decision);
+            returns = self.returns_by(decision);
             notices = match seq {
                 Write::QUEUED => self.fold.push(decision),
                 seq => self.fold.roster.merge(seq, decision),
             };
             self.await_devices(decision, &notices);
         }
+        self.note_returns(returns);
         if let Some(succession) = handshake.succession.as_ref().filter(|_| !is_canonical) {
             self.follow_succession((seq, anchor), succession);
         }

@@ -15,9 +15,9 @@ pub enum Standing {
     Unknown = 0,
     /// The author may send it.
     Permitted = 1,
-    /// The author is out, or may no longer rename the group. A post still counts, and anything else only if a handshake has listed it.
+    /// The author is out, has been since the fork, or may no longer rename the group. A post still counts, and anything else only if a handshake has listed it.
     Lapsed = 2,
-    /// The author is banned, so it does not count.
+    /// The author is banned, or only a banned person or a revoked device has added them. It does not count.
     Banned = 3,
     /// The author may send it, and is an admin.
     Admin = 4,
@@ -47,11 +47,11 @@ impl Replica {
     /// Judges a message with these flags, on a branch that leaves the log at `anchor`. `device` is what its report says.
     pub fn standing(&self, anchor: u64, author: &ClientId, device: AuthorDevice, flags: Flags) -> Standing {
         let (person, roles) = (Person::of(author), self.roster().roles());
+        if self.can_judge(anchor) && self.is_silenced(&person, anchor) {
+            return Standing::Banned;
+        }
         if !self.can_judge(anchor) || !self.knows(&person) {
             return Standing::Unknown;
-        }
-        if roles.is_some_and(|roles| roles.role(person.as_bytes()) == Role::Banned) {
-            return Standing::Banned;
         }
         let has_right = !flags.has(Flags::NAME)
             || roles.is_none_or(|roles| roles.check(person.as_bytes(), Right::SetPolicy).is_ok());
@@ -59,7 +59,7 @@ impl Replica {
             AuthorDevice::RetiredAfterwards => {
                 self.has_left(&person) || self.holds(&Act::Invite(person.clone()))
             }
-            _ => self.includes(author),
+            _ => self.includes(author) && !self.has_returned_in_log(author, anchor),
         };
         let may_stand_in =
             self.tree.roles.as_ref().is_some_and(|of| of.role(person.as_bytes()) == Role::Admin);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use concordat_proto::{
-    convert,
+    convert::{self, LOST_JOIN},
     gateway::v1::{
         OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
         ReadBranchEntriesResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
@@ -28,7 +28,13 @@ impl Delivery {
         client: &ClientId,
         request: ReadBranchEntriesRequest,
     ) -> Result<ReadBranchEntriesResponse, GatewayError> {
-        let group = self.open_branches(&request.group_id, client).await?;
+        let group = match self.open_branches(&request.group_id, client).await {
+            // It reads the log before it joins.
+            Err(GatewayError::BranchLost(LOST_JOIN)) => {
+                forkable(self.open(group_id(&request.group_id)?, client).await?)?
+            }
+            opened => opened?,
+        };
         let (mut entries, mut bytes, mut mark) = (Vec::new(), 0, BTreeMap::new());
         for id in ids(&request.entry_ids)? {
             let found = match group.copy.find(&id, &mut mark).await? {
@@ -100,10 +106,14 @@ impl Delivery {
         self.demls.as_ref().ok_or(GatewayError::NoStorage)?;
         let group = self.open(group_id(id)?, client).await?;
         group.require_member(self, client, Freshness::ANY).await?;
-        match group {
-            Group::Forkable(group) => Ok(group),
-            Group::Ordered(_) => Err(GatewayError::bad_field("group_id", "a DeMLS group", "another kind")),
-        }
+        forkable(group)
+    }
+}
+
+fn forkable(group: Group) -> Result<Forkable, GatewayError> {
+    match group {
+        Group::Forkable(group) => Ok(group),
+        Group::Ordered(_) => Err(GatewayError::bad_field("group_id", "a DeMLS group", "another kind")),
     }
 }
 

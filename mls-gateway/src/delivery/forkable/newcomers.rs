@@ -202,6 +202,16 @@ impl Forkable {
         Ok(self.copy.rows.stays_out(device, generation)?)
     }
 
+    /// Whether the entry `seq` is not older than the state at which the lost branch that has added a client begins.
+    pub(in crate::delivery) fn follows_lost_fork(
+        &self,
+        client: &ClientId,
+        seq: u64,
+    ) -> Result<bool, GatewayError> {
+        let (lost, record) = (self.copy.rows.lost(client)?, self.copy.rows.record(seq)?);
+        Ok(lost.zip(record).is_some_and(|(lost, record)| record.epoch_after >= lost.anchor_epoch))
+    }
+
     /// Says more than `error` does, if a client is refused because the branch that it was added on has lost.
     pub(in crate::delivery) async fn explain(
         &self,

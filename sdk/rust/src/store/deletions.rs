@@ -1,17 +1,17 @@
-//! Getting this device's deletions to every member who may have their target. One who has joined since a deletion cannot decrypt it, but can
-//! have a later copy of the message.
+//! Getting this device's deletions and edits to every member who may have their target. One who has joined since cannot decrypt them, but can
+//! have a later copy of the message, or one from a newer state.
 
 use group_log::GroupId;
 use rusqlite::{Connection, params};
 
 use super::{
-    effects,
+    effects, messages,
     outbox::{self, OutboxItem, OutboxKind, Special},
     rows::{self, Rows},
     timeline::{clamp, own_id},
 };
 use crate::model::{
-    AnyGroupId, MessageId, StoreError,
+    AnyGroupId, MessageId, Place, StoreError,
     timeline::{Erased, Kind, Message, Reference, Stage, Unsent},
 };
 
@@ -39,19 +39,45 @@ pub(crate) fn is_own(db: &Connection, group: &GroupId, number: u64) -> Result<bo
     Ok(query.exists(params![group.as_bytes(), clamp(number)])?)
 }
 
+/// If the message with this number is an edit that this device has sent: the place and the epoch of its target.
+pub(crate) fn target_of_own_edit(
+    db: &Connection,
+    group: &GroupId,
+    number: u64,
+) -> Result<Option<(Place, u64)>, StoreError> {
+    let mut own = db.prepare_cached(
+        "SELECT 1 FROM messages WHERE group_id = ?1 AND seq = ?2 AND kind = 3 AND item IS NOT NULL AND erased = 0 AND NOT is_void",
+    )?;
+    if !own.exists(params![group.as_bytes(), clamp(number)])? {
+        return Ok(None);
+    }
+    let target =
+        with_target(db, &group.into(), number)?.and_then(|(_, target)| u64::try_from(target.order.1).ok());
+    Ok(target.map(|number| messages::origin(db, group, number)).transpose()?.flatten())
+}
+
+/// The message with this number, and the one that it is about.
+fn with_target(
+    db: &Connection,
+    group: &AnyGroupId,
+    number: u64,
+) -> Result<Option<(Message, Message)>, StoreError> {
+    let Some(message) = rows::numbered(db, group, clamp(number))? else { return Ok(None) };
+    let rows = Rows::of(db, group)?;
+    let target = message.header.target_id().map(|id| rows.find(&id)).transpose()?.flatten();
+    Ok(target.map(|target| (message, target)))
+}
+
 /// Whether the message with this number is a deletion of another person's message that this device has sent.
 pub(crate) fn needs_own_role(db: &Connection, group: &GroupId, number: u64) -> Result<bool, StoreError> {
     if !is_own(db, group, number)? {
         return Ok(false);
     }
-    let group = group.into();
-    let Some(deletion) = rows::numbered(db, &group, clamp(number))? else { return Ok(false) };
-    let rows = Rows::of(db, &group)?;
-    let target = deletion.header.target_id().map(|id| rows.find(&id)).transpose()?.flatten();
-    Ok(target.is_some_and(|target| target.erased.is_none() && !deletion.may_delete(&target)))
+    let found = with_target(db, &group.into(), number)?;
+    Ok(found.is_some_and(|(deletion, target)| target.erased.is_none() && !deletion.may_delete(&target)))
 }
 
-/// The log has placed a deletion from another state in `epoch`. The epoch of a lost branch can be higher, and would keep
+/// The log has placed a deletion or an edit from another state in `epoch`. The epoch of a lost branch can be higher, and would keep
 /// [`repeat_for_copy`] from acting.
 pub(crate) fn place_late(
     db: &Connection,

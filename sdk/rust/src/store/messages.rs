@@ -311,6 +311,22 @@ pub(crate) fn write(db: &Connection, group: &GroupId, messages: &[NewMessage]) -
 /// An SQL condition: the row `m` is a post, and its sender's removal has spared those.
 const IS_SPARED: &str = "(m.kind <= 1 AND EXISTS (SELECT 1 FROM departures WHERE group_id = m.group_id AND member = m.sender AND spares_posts))";
 
+/// The place of the message with this number, and the epoch that it was sent in.
+pub(super) fn origin(
+    db: &Connection,
+    group: &GroupId,
+    number: u64,
+) -> Result<Option<(Place, u64)>, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT place, log_seq, entry_id, epoch FROM messages WHERE group_id = ?1 AND seq = ?2",
+    )?;
+    let row = query.query_row(params![group.as_bytes(), timeline::clamp(number)], |row| {
+        let (seq, Uint(epoch)) = (row.get::<_, Option<Uint>>(1)?.map(u64::from), row.get(3)?);
+        Ok(Place::read(row.get(0)?, seq, row.get(2)?, number).map(|place| (place, epoch)))
+    });
+    row.optional()?.transpose()
+}
+
 pub(crate) fn kind(db: &Connection, group: &GroupId, number: u64) -> Result<Kind, StoreError> {
     let mut query = db.prepare_cached("SELECT kind FROM messages WHERE group_id = ?1 AND seq = ?2")?;
     Ok(Kind::from_number(

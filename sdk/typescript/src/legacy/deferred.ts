@@ -82,7 +82,7 @@ export function dropCommit(record: GroupRecord): void {
   defer(record, wantedBy(deferred))
 }
 
-function withdraw(record: GroupRecord, isGone: (id: Uint8Array) => boolean): void {
+export function withdraw(record: GroupRecord, isGone: (id: Uint8Array) => boolean): void {
   if (record.change) record.change.add = record.change.add.filter(({ clientId }) => !isGone(clientId))
   settle(record, { add: wantedBy(record.deferred).add.filter(isGone), remove: [], update: false })
 }

@@ -1,6 +1,7 @@
 // Calls that are made again, and streams that notice when nobody is there any more.
 import { type CallOptions, type Client, createClient, type Transport } from "@connectrpc/connect"
 import { Gateway as GatewayService } from "../../gen/concordat/gateway/v1/gateway_pb.js"
+import { People } from "../../gen/concordat/gateway/v1/people_pb.js"
 import { concat, randomBytes } from "../bytes.js"
 import { ConcordatError, toConcordatError } from "../error.js"
 import { Backoff, SILENCE_MS, sleep } from "../gateway.js"
@@ -12,9 +13,12 @@ const CALL_TIMEOUT_MS = 20_000
 /** How long creating a group waits for the gateway to name a shard, unless the app has named a region. */
 const NEW_ID_WAIT_MS = 2_000
 const RANDOM_ID_BYTES = 16
+/** The most invitees that one ListGoneMembers asks about. */
+const ASKED_INVITEES = 64
 
 export class Gateway {
   readonly #api: Api
+  readonly #people: Client<typeof People>
   readonly patienceMs: number
   /** Whether another token may be had after one was refused. */
   readonly #renewsToken: boolean
@@ -23,6 +27,7 @@ export class Gateway {
 
   constructor(transport: Transport, patienceMs: number, renewsToken: boolean, closed: AbortSignal, state: OwnedState) {
     this.#api = createClient(GatewayService, transport)
+    this.#people = createClient(People, transport)
     this.patienceMs = patienceMs
     this.#renewsToken = renewsToken
     this.#closed = closed
@@ -54,6 +59,20 @@ export class Gateway {
         await backoff.pause(error.retryAfterMs, this.#closed)
       }
     }
+  }
+
+  /** Those of `invitees` that have been in the group, and are out now. An older gateway names none. */
+  async formerMembers(groupId: Uint8Array, invitees: Uint8Array[]): Promise<Uint8Array[]> {
+    const former: Uint8Array[] = []
+    for (let first = 0; first < invitees.length; first += ASKED_INVITEES) {
+      const request = { groupId, invitees: invitees.slice(first, first + ASKED_INVITEES) }
+      try {
+        former.push(...(await this.call((_, options) => this.#people.listGoneMembers(request, options))).formerMembers)
+      } catch (cause) {
+        if (this.isWorthRepeating(toConcordatError(cause))) throw cause
+      }
+    }
+    return former
   }
 
   /** A random id that places a group in a region, or in the gateway's. Only its tag, which names the shard, is taken from the gateway. */

@@ -38,7 +38,7 @@ import {
 import { build, encryptNext } from "./build.js"
 import type { Position } from "./chain.js"
 import type { Client } from "./client.js"
-import { covers, defer, dropCommit, has, refuseCommit, settle, type Wanted, wantedBy, withdrawInvitations } from "./deferred.js"
+import { covers, defer, dropCommit, has, refuseCommit, settle, type Wanted, wantedBy, withdraw, withdrawInvitations } from "./deferred.js"
 import { Lacking } from "./lacking.js"
 import { stored } from "./members.js"
 import { findBack, isVoid } from "./voids.js"
@@ -767,6 +767,20 @@ export class Group extends Lacking implements AnyGroup {
     return true
   }
 
+  /** The states before and after a resync do not show who was added and removed in between, so the gateway is asked. */
+  async #withdrawOutdatedInvitations(known: readonly { clientId: Uint8Array }[]): Promise<void> {
+    const isAwaited = (id: Uint8Array) => [...this.#waiting].some(({ add }) => has(add, id))
+    const isKnown = (id: Uint8Array) => known.map(({ clientId }) => clientId).some(covers([id]))
+    const invitees = wantedBy(this.#record.deferred).add.filter((id) => !isAwaited(id) && !isKnown(id))
+    const former = await this.#client.gateway.formerMembers(fromHex(this.id), invitees)
+    if (former.length === 0) return
+    const message = `the invitation of ${former.map(nameOf).join(", ")} is cancelled, because they may have been removed since: invite them again`
+    await this.#edit(async ({ record, events }) => {
+      withdraw(record, (id) => has(former, id))
+      events.push(["problem", { group: this, error: new ConcordatError("MALFORMED", message) }])
+    })
+  }
+
   async #buildExternal(asMember: boolean, trustGateway = false): Promise<void> {
     const { engine, gateway, identity } = this.#client
     const { groupInfo, head } = await gateway.call((api, options) => api.getGroupInfo({ groupId: fromHex(this.id) }, options), [NO_WAY_IN])
@@ -782,6 +796,8 @@ export class Group extends Lacking implements AnyGroup {
       })
     }
     const { seq, chainHash, epoch, stateId, voidSeq } = head
+    // An addition and a removal take a commit each.
+    if (epoch >= this.#record.epoch + 2n) await this.#withdrawOutdatedInvitations(known)
     const pastEpochs = pastEpochsOf(head.policy)
     const built = await engine.joinExternal(identity, groupInfo, pastEpochs)
     if (built.next.groupId && hex(built.next.groupId) !== this.id)

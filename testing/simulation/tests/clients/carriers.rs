@@ -351,17 +351,24 @@ fn a_carrier_drops_its_unsent_repetition_when_the_site_has_reported() {
 
 #[test]
 fn a_new_invitation_lets_no_revoked_device_read_a_carriers_post() {
-    simulate_with_a_site(async |service| {
-        let (apps, [ann, _, laptop, _, dee, _]) = set_sail(service, true, true).await;
-        apps[5].0.revoke_client("cid;device=d2").await.unwrap();
-        sleep(A_WHILE).await;
-        dee.remove(&["cid"]).await.unwrap();
-        dee.invite(&["cid"]).await.unwrap();
-        restart_at(&apps[4], SHORE).await;
-        dee.post("ashore").await.unwrap();
-        sleep(A_WHILE).await;
-        service.heal().await;
-        sleep(A_WHILE).await;
-        assert!(shows(&ann, "ashore") && !shows(&laptop, "ashore"));
-    });
+    for is_revoked_first in [true, false] {
+        simulate_with_a_site(async |service| {
+            let (apps, [ann, _, laptop, _, dee, _]) = set_sail(service, true, true).await;
+            for revokes in [is_revoked_first, !is_revoked_first] {
+                if revokes {
+                    apps[5].0.revoke_client("cid;device=d2").await.unwrap();
+                } else {
+                    dee.remove(&["cid"]).await.unwrap();
+                    dee.invite(&["cid"]).await.unwrap();
+                }
+                sleep(if revokes || !is_revoked_first { A_WHILE } else { Duration::ZERO }).await;
+            }
+            restart_at(&apps[4], SHORE).await;
+            dee.post("ashore").await.unwrap();
+            sleep(A_WHILE).await;
+            service.heal().await;
+            sleep(A_WHILE).await;
+            assert!(shows(&ann, "ashore") && !shows(&laptop, "ashore"), "{is_revoked_first}");
+        });
+    }
 }

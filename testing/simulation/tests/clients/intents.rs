@@ -89,6 +89,32 @@ fn changes_made_offline_outlast_every_pair_of_mishaps() {
 }
 
 #[test]
+fn a_stored_invitation_brings_back_nobody_who_has_come_and_gone_in_skipped_entries() {
+    simulate(async |service| {
+        let all = ["ann", "bob"].map(|name| service.open(name, 0, impatient()));
+        all[0].transport.faults().knows_devices = true;
+        for guest in ["mal;device=phone", "zoe"] {
+            service.client(guest).publish_key_packages().await.unwrap();
+        }
+        for kind in KINDS {
+            let (group, [ann, bob]) = (&gather(&all, NewGroup { kind, ..NewGroup::default() }).await, &all);
+            offline(ann, ann.invite(group, &[id("mal;device=phone"), id("zoe")])).await;
+            bob.invite(group, &[id("mal;device=phone")]).await.unwrap();
+            bob.remove(group, &[id("mal;device=phone")]).await.unwrap();
+            ann.transport.faults().mismatches = 2;
+            ann.sync(group).await.unwrap();
+            ann.resume(group).await.unwrap();
+            assert_eq!(members(bob, group).await, ["ann", "bob", "zoe"], "{kind:?}");
+            let failed = ann.take_failed_changes().unwrap();
+            assert!(
+                matches!(&failed[..], [of] if of.change.to_string().starts_with("invite mal")),
+                "{failed:?}"
+            );
+        }
+    });
+}
+
+#[test]
 fn a_removal_whose_commit_is_voided_is_made_again_before_the_next_message() {
     simulate(async |service| {
         let all = ["ann", "bob", "cy", "mal"].map(|name| service.client(name));

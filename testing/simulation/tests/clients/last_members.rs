@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use mls_client::{LeftReason, Status, app::Group};
+use mls_client::{LeftReason, Notice, Status, app::Group};
 use tokio::time::sleep;
 
 use crate::{
@@ -201,5 +201,44 @@ fn a_group_closes_if_everybody_has_left_and_the_branch_loses() {
             assert!(matches!(status, Status::Closed | Status::Left(_)), "{:?}: {status:?}", member.id());
             running.stop().await;
         }
+    });
+}
+
+#[test]
+fn an_invitee_who_joins_by_itself_first_reads_the_rest_of_its_branch() {
+    with_either_start(async |service, start_late| {
+        let story = Story::with_two_devices(service, true).await;
+        let groups = handles(&story.members, &story.id);
+        groups[DEE].invite(&["bob"]).await.unwrap();
+        story.finish(&[BOB, SPARE]).await;
+        groups[DEE].rename("aboard").await.unwrap();
+        say(&groups[DEE], "unread").await;
+        desert(&story).await;
+        assert_group_goes_on(&story, &story.members[BOB..], start_late).await;
+        for device in [BOB, SPARE] {
+            assert!(shows(&groups[device], "unread"));
+            assert_eq!(groups[device].state().unwrap().name.as_deref(), Some("aboard"));
+            let notices = story.members[device].notices(&story.id).unwrap();
+            assert!(!notices.iter().any(|of| matches!(of, Notice::EntriesMissed { .. })), "{notices:?}");
+        }
+    });
+}
+
+#[test]
+fn the_only_member_of_a_branch_leaves_although_their_app_never_runs_again() {
+    simulate_with_a_site(async |service| {
+        let mut story = Story::with_two_devices(service, true).await;
+        story.members.truncate(BOB);
+        story.members.push(service.open("fay", ANN, impatient()));
+        let (groups, fay) = (handles(&story.members, &story.id), &story.members[BOB]);
+        fay.transport.faults().knows_devices = true;
+        fay.publish_key_packages().await.unwrap();
+        groups[ANN].invite(&["fay"]).await.unwrap();
+        groups[DEE].remove(&["ann", "cid", "eve"]).await.unwrap();
+        groups[DEE].leave().await.unwrap();
+        story.reconnect().await;
+        story.run(BOB).await;
+        say(&groups[BOB], "after").await;
+        assert_eq!(fay.group(&story.id).unwrap().members, [b"fay"]);
     });
 }

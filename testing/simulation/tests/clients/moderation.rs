@@ -524,3 +524,60 @@ fn the_heir_of_an_admin_who_signs_out_aboard_is_no_admin_if_there_is_another_ash
         assert_eq!([&b"ann"[..], b"cid"].map(|of| roles.role(of)), [Role::Admin, Role::Member]);
     });
 }
+
+#[test]
+fn a_banned_member_cannot_post_through_an_account_that_they_invite_aboard() {
+    for is_banned in [true, false] {
+        simulate_with_a_site(async |service| {
+            let (story, groups) = with_an_invitee_aboard(service).await;
+            say(&groups[SPARE], "by a guest").await;
+            story.finish(&[BOB]).await;
+            match is_banned {
+                true => groups[ANN].set_role("dee", Role::Banned).await.unwrap(),
+                false => groups[ANN].remove(&["dee"]).await.unwrap(),
+            }
+            story.reconnect().await;
+            heal(service, &story.id, &story.members).await;
+            assert!(!story.has(ANN, SPARE));
+            assert_eq!(shows(&groups[BOB], "by a guest"), !is_banned);
+        });
+    }
+}
+
+#[test]
+fn an_invitee_of_a_lost_branch_undoes_the_edit_of_an_author_who_was_removed_and_invited_again_ashore() {
+    simulate_with_a_site(async |service| {
+        let (story, groups) = with_an_invitee_aboard(service).await;
+        let post = say(&groups[EVE], "draft").await;
+        groups[EVE].edit(&post, "final").await.unwrap();
+        story.finish(&[EVE, BOB, SPARE]).await;
+        assert!(shows(&groups[SPARE], "final"));
+        groups[ANN].remove(&["eve"]).await.unwrap();
+        groups[ANN].invite(&["eve"]).await.unwrap();
+        story.reconnect().await;
+        heal(service, &story.id, &story.members).await;
+        assert_eq!([BOB, SPARE].map(|reader| shows(&groups[reader], "draft")), [true; 2]);
+    });
+}
+
+#[test]
+fn the_name_of_a_new_admin_at_an_evicted_site_outlasts_the_member_who_has_promoted_them() {
+    simulate_with_a_site(async |service| {
+        let (story, groups, _) = begin(service).await;
+        groups[DEE].set_role("bob", Role::Admin).await.unwrap();
+        groups[DEE].leave().await.unwrap();
+        story.finish(&[BOB]).await;
+        groups[BOB].rename("aboard").await.unwrap();
+        story.finish(&[DEE, EVE]).await;
+        groups[ANN].update().await.unwrap();
+        service.evict(SITES - 1).await;
+        service.stable(&story.id).await;
+        story.finish(&[ANN]).await;
+        story.reconnect().await;
+        story.run(ANN).await;
+        story.run(BOB).await;
+        heal(service, &story.id, &story.members).await;
+        let names = [ANN, BOB, EVE].map(|of| groups[of].state().unwrap().name);
+        assert_eq!(names.each_ref().map(Option::as_deref), [Some("aboard"); 3]);
+    });
+}

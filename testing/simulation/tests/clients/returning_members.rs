@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use crate::{
     backlogs::heal_until_reported,
-    branches::story::story_with,
+    branches::story::{heal, story_with},
     reinvitations::{ANN, BOB, CID, DEE, EVE, NAMES, SPARE, Story, invited_again, make_short_contact, shows},
     support::{QUIET, Service, impatient, simulate_with_a_site, until},
     timeline_rules::say,
@@ -191,6 +191,21 @@ fn a_post_of_a_returning_member_arrives_although_the_log_replaces_its_leaf_meanw
 }
 
 #[test]
+fn a_post_of_a_returning_member_arrives_although_its_site_reports_nothing_in_a_short_contact() {
+    simulate_with_a_site(async |service| {
+        let story = invited_again(service).await;
+        let groups = handles(&story.members, &story.id);
+        make_short_contact(&story, BOB).await;
+        let post = groups[BOB].post("aboard").await.unwrap();
+        story.run(BOB).await;
+        story.reconnect().await;
+        story.settle().await;
+        assert!(groups[BOB].item(&post).unwrap().unwrap().failure.is_none());
+        assert_eq!([ANN, CID, DEE, EVE, BOB].map(|member| shows(&groups[member], "aboard")), [true; 5]);
+    });
+}
+
+#[test]
 fn a_removal_that_its_branch_has_undone_holds_no_message_after_a_short_contact() {
     simulate_with_a_site(async |service| {
         let story = invited_again(service).await;
@@ -332,4 +347,61 @@ fn an_invitee_whose_first_leaf_stays_gets_in_whichever_welcome_it_reads_first() 
             story.assert_bob_is_back().await;
         });
     }
+}
+
+/// Eve is out and back on the first branch, the latter while Bob is out. The site reads his removal ashore in a short contact, and invites
+/// him on a second branch.
+#[test]
+fn a_member_whom_a_later_branch_invites_again_removes_nobody_who_has_returned_on_the_first() {
+    for reads_before_contact in [false, true] {
+        simulate_with_a_site(async |service| {
+            let story = Story::with_two_devices(service, false).await;
+            let [ann, _, dee, eve, phone, _] = &handles(&story.members, &story.id)[..] else { panic!() };
+            dee.remove(&["eve"]).await.unwrap();
+            dee.remove(&["bob"]).await.unwrap();
+            dee.invite(&["eve"]).await.unwrap();
+            if reads_before_contact {
+                story.finish(&[BOB]).await;
+            }
+            ann.remove(&["bob"]).await.unwrap();
+            make_short_contact(&story, DEE).await;
+            dee.invite(&["bob"]).await.unwrap();
+            story.finish(&[BOB, EVE, BOB]).await;
+            say(phone, "back").await;
+            assert!(story.has(BOB, EVE));
+            story.reconnect().await;
+            story.run(BOB).await;
+            heal(service, &story.id, &story.members).await;
+            assert!(story.has_bob(ANN) && story.has(ANN, EVE) && shows(eve, "back"));
+        });
+    }
+}
+
+/// The log has the first two removals, and repairs them. The site has invited Eve again by then, and reports nothing in its next contact.
+#[test]
+fn a_member_whose_removal_is_all_that_the_log_has_removes_nobody_who_has_returned_meanwhile() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, _, dee, eve, phone, _] = &handles(&story.members, &story.id)[..] else { panic!() };
+        dee.remove(&["eve"]).await.unwrap();
+        dee.remove(&["bob"]).await.unwrap();
+        story.finish(&[BOB]).await;
+        ann.update().await.unwrap();
+        heal_until_reported(service, &story.id).await;
+        story.cut().await;
+        dee.invite(&["eve"]).await.unwrap();
+        story.run(ANN).await;
+        let (running, seq) = (story.members[DEE].start(), service.log(&story.id).len() as u64);
+        service.world.wire().mend_all();
+        until("the repair has crossed", || story.members[DEE].group(&story.id).unwrap().seq >= seq).await;
+        story.cut().await;
+        running.stop().await;
+        dee.invite(&["bob"]).await.unwrap();
+        story.finish(&[BOB, EVE, BOB]).await;
+        say(phone, "back").await;
+        story.reconnect().await;
+        story.run(BOB).await;
+        heal(service, &story.id, &story.members).await;
+        assert!(story.has_bob(ANN) && story.has(ANN, EVE) && shows(eve, "back"));
+    });
 }

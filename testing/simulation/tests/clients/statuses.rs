@@ -1,6 +1,9 @@
 //! What a device shows while the roster has it out, and no commit of the log has removed its leaf.
 
-use mls_client::app::{EventKind, Group, GroupStatus};
+use mls_client::{
+    Notice,
+    app::{EventKind, Group, GroupStatus},
+};
 
 use crate::{
     reinvitations::{ANN, BOB, CID, DEE, EVE, SPARE, Story},
@@ -32,6 +35,9 @@ fn a_device_that_a_branch_has_removed_is_a_member_again_only_if_the_removal_is_r
             }
             let expected = if is_refused { GroupStatus::Member } else { GroupStatus::Removed };
             assert_eq!(status(phone), (expected, false));
+            let notices = story.members[BOB].notices(&story.id).unwrap();
+            let missed = notices.iter().filter(|notice| matches!(notice, Notice::EntriesMissed { .. }));
+            assert_eq!(missed.count(), usize::from(is_refused), "it cannot read the rest of the branch");
         });
     }
 }

@@ -15,11 +15,13 @@ use tokio::time::sleep;
 
 use crate::{
     branches::story::{finish, heal, heal_and_check, story_with},
+    reinvitations::shows,
     support::{
         Member, Service, gather, id, impatient, seed, simulate_seeds_with_a_site, simulate_with_a_site,
         texts, until,
     },
-    timeline_rules::new_app,
+    timeline_rules::{new_app, say},
+    timelines::handles,
 };
 
 const SEEDS: u64 = 12;
@@ -389,4 +391,39 @@ fn a_running_traveller_pauses_while_a_message_waits_and_sends_it_when_an_admin_h
         bob.remove(group, &[id("cid")]).await.unwrap();
         until("Bob has the message", || count(bob, group, "hello") == 1).await;
     });
+}
+
+#[test]
+fn an_edit_in_an_older_state_reaches_a_newcomer_only_if_they_have_read_the_original() {
+    for (is_invited_first, ship_commits) in [(true, false), (true, true), (false, false)] {
+        simulate_with_a_site(async |service| {
+            let (mut members, group) = story_with(service, &["ann", "tom", "bob"], impatient()).await;
+            members.push(service.open("eve", SHORE, impatient()));
+            let ([_, tom, bob, eve], groups) = (&members[..], handles(&members, &group)) else {
+                unreachable!()
+            };
+            eve.publish_key_packages().await.unwrap();
+            cut_off(service, SHIP).await;
+            let invite = async || _ = tom.invite(&group, &[eve.id().clone()]).await.unwrap();
+            match is_invited_first {
+                true => invite().await,
+                false => _ = tom.update(&group).await.unwrap(),
+            }
+            let post = say(&groups[1], "draft").await;
+            if !is_invited_first {
+                invite().await;
+            }
+            finish(eve, &group).await;
+            if ship_commits {
+                bob.update(&group).await.unwrap();
+            }
+            tom.move_to(SHIP);
+            groups[1].edit(&post, "final").await.unwrap();
+            tom.flush(&group).await.unwrap();
+            heal(service, &group, &members).await;
+            assert!(groups[..3].iter().all(|group| shows(group, "final")));
+            assert_eq!(shows(&groups[3], "final"), is_invited_first);
+            assert_eq!(eve.messages(&group, 0, 10).unwrap().is_empty(), !is_invited_first);
+        });
+    }
 }

@@ -1,5 +1,6 @@
 //! The roster's fold, against a reference that knows the whole causal history.
 
+mod absences;
 mod invariants;
 mod late;
 mod limits;

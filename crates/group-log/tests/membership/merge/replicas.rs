@@ -436,6 +436,26 @@ fn a_stored_replica_keeps_its_newest_repetitions() {
 }
 
 #[test]
+fn one_member_cannot_displace_the_repetitions_of_another() {
+    let (mut log, person) = (replica_with_repetitions(1, 1), device("p0").person().clone());
+    let seen = Seen { position: 1, queued: BTreeSet::new() };
+    let mut lose = |id: u8, author, statement| {
+        let handshake = Handshake::stated(EntryId([id; 32]), StateId([255; 32]), device(author), statement);
+        log.record(10 + u64::from(id), 1, &handshake, Outcome::Lost(AuthorDevice::Current));
+    };
+    let acts = (0..512).map(|number| Act::Remove(device(&format!("q{number}")).person().clone()));
+    let mut flood = Statement { acts: acts.collect(), seen: seen.clone() };
+    flood.repeat(EntryId([50; 32]));
+    lose(1, "ann", flood);
+    let acts = [Act::Invite(person.clone())].into();
+    lose(2, "dee", Statement { acts, seen: Seen { position: 11, ..seen.clone() } });
+    let original = Statement { acts: [Act::Remove(person.clone())].into(), seen };
+    let original = Handshake::stated(EntryId([0; 32]), StateId([255; 32]), device("eve"), original);
+    log.record(20, 1, &original, Outcome::Lost(AuthorDevice::Current));
+    assert!(log.holds(&Act::Invite(person)));
+}
+
+#[test]
 fn a_replica_that_started_later_reports_an_override_when_its_repair_arrives() {
     let tree =
         |names: &[&str]| Tree { devices: names.iter().map(|name| device(name)).collect(), roles: None };

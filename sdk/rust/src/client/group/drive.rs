@@ -307,6 +307,7 @@ impl GroupDriver<'_> {
             is_deserted: is_member
                 && record.leaving
                 && !run.has_tried_closing
+                && !matches!(work, Work::Branching(work) if work.is_on_branch())
                 && work.look(common::is_deserted)?,
             is_empty: !run.has_tried_closing
                 && matches!(work, Work::Branching(work) if work.has_nobody(self.client_id())),

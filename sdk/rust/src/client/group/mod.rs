@@ -26,6 +26,7 @@ mod resync;
 mod revoked;
 mod roles;
 mod run;
+mod skipped_removals;
 mod substitute;
 mod sync;
 mod transient;

@@ -62,10 +62,13 @@ impl Base {
             self.intents.depart(&departed, Cause::Resync, true);
         }
         if read + 1 < seq {
-            let (first, last) = (read + 1, seq - 1);
-            self.events.push(EventKind::EntriesMissed { first, last });
-            self.notify(Notice::EntriesMissed { first, last });
+            self.tell_missed(read + 1, seq - 1);
         }
+    }
+
+    pub(crate) fn tell_missed(&mut self, first: u64, last: u64) {
+        self.events.push(EventKind::EntriesMissed { first, last });
+        self.notify(Notice::EntriesMissed { first, last });
     }
 
     /// This client has joined by an external commit. A lost phone may still read with another leaf under its name.

@@ -245,7 +245,8 @@ impl Work<'_> {
             if let built @ Built::Commit { .. } = self.commit_draft(&Draft::of_proposals(false), by)? {
                 return Ok(Some(built));
             }
-            if members.len() == 1 {
+            // The log may have other members, who have to learn of the leave.
+            if members.len() == 1 && !matches!(self, Work::Branching(work) if work.is_on_branch()) {
                 return Ok(None);
             }
             self.enqueue_leave()?;

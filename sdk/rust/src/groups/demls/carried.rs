@@ -47,16 +47,20 @@ impl BranchWork<'_> {
     pub(crate) fn depends_on(&self, id: &EntryId, earlier: &BTreeSet<EntryId>) -> Result<bool, Error> {
         let body = branch_entries::body(self.db, &self.group, id)?.map(BranchEntry::try_from).transpose()?;
         // It would be overridden even if the earlier one came from an evicted gateway, whose handshakes the roster has dropped.
-        if let Some(BranchEntry { content: Content::Commit(commit), .. }) = body
+        if let Some(BranchEntry { content: Content::Commit(commit), .. }) = &body
             && let Some(SignedStatement { statement, .. }) = SignedStatement::of(&commit.message)
             && statement.acts.iter().any(Act::allows)
             && !statement.seen.queued.is_disjoint(earlier)
         {
             return Ok(true);
         }
-        let Some(later) = self.undecided_handshakes().find(|of| of.entry == *id) else { return Ok(false) };
+        let later = self.undecided_handshakes().find(|of| of.entry == *id);
+        // The roster lacks this client's own proposal to leave.
+        let proposal = body.filter(|of| later.is_none() && matches!(of.content, Content::Proposal { .. }));
+        let leave = proposal.map(|of| Act::Remove(Person::of(&of.author)));
+        let is_repair = later.is_some_and(|of| of.repair_position() == Some(0));
         let restricts = |author: &Device| {
-            later.acts().any(|act| match act {
+            later.into_iter().flat_map(Handshake::acts).chain(&leave).any(|act| match act {
                 Act::Withhold(_) => true,
                 Act::Demote(person) => person == author.person(),
                 act => act.removes(author),
@@ -65,8 +69,7 @@ impl BranchWork<'_> {
         let mut earlier = self.undecided_handshakes().filter(|of| earlier.contains(&of.entry));
         Ok(earlier.any(|of| match &of.purpose {
             Purpose::Decision { author, statement, .. } if !statement.acts.is_empty() => {
-                (later.repair_position() == Some(0) || restricts(author))
-                    && !self.is_cut_off(&of.entry, &of.parent)
+                (is_repair || restricts(author)) && !self.is_cut_off(&of.entry, &of.parent)
             }
             _ => false,
         }))
@@ -103,12 +106,20 @@ impl BranchWork<'_> {
             && (!outlook.awaits(device.client()) || self.is_left_out_of_invitation(device))
     }
 
-    /// Whether a branch has invited a device's owner again, but not that device. The roster then awaits it, although it may be revoked.
+    /// Whether a branch has invited a device's owner again, but has not added that device or has removed it since. The roster then awaits it,
+    /// although it may be revoked.
     pub(super) fn is_left_out_of_invitation(&self, device: &Device) -> bool {
         let (client, invitation) = (device.client(), Act::Invite(device.person().clone()));
+        let adds = |of: &&Handshake| of.added.iter().any(|added| added.client() == client);
+        let is_undone = |addition: &Handshake| {
+            self.undecided_handshakes().any(|of| {
+                self.removals_in(of.entry).any(|removal| removal.member.0 == client.as_bytes())
+                    && self.descends(&of.parent, &addition.entry.as_state())
+            })
+        };
         self.decided_roster().is_some_and(|log| !log.awaits(client))
             && self.undecided_handshakes().flat_map(Handshake::acts).any(|act| *act == invitation)
-            && self.undecided_handshakes().flat_map(|of| &of.added).all(|added| added.client() != client)
+            && self.undecided_handshakes().filter(adds).all(is_undone)
     }
 
     /// `lacking` are the undecided handshakes that the gateway lacks.

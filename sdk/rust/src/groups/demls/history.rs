@@ -200,7 +200,7 @@ impl BranchWork<'_> {
                 || self.is_void(made, kind)?;
             timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), is_void)?;
         }
-        stored.map_or(Ok(()), |(_, number)| self.repeat_late_deletion(made, number))
+        stored.map_or(Ok(()), |(_, number)| self.repeat_for_newcomers(made, number))
     }
 
     /// Whether a message with this rank is from an earlier membership, and its sender's last removal has spared no posts. A device that was
@@ -211,14 +211,33 @@ impl BranchWork<'_> {
         made.author.filter(|_| is_earlier).map_or(Ok(false), |author| Ok(!self.are_posts_spared(author)?))
     }
 
-    /// Sends an own deletion again if the log has members who cannot decrypt it. Its target may have been encrypted again for them.
-    fn repeat_late_deletion(&self, made: &Made<'_>, number: u64) -> Result<(), Error> {
-        if self.late_author(made).is_none() || !deletions::is_own(self.db, &self.group, number)? {
+    /// Sends an own deletion or edit again if the log has members who cannot decrypt it, and may have its target.
+    fn repeat_for_newcomers(&self, made: &Made<'_>, number: u64) -> Result<(), Error> {
+        if self.late_author(made).is_none() {
             return Ok(());
         }
-        let rosters = self.roster(Some(made.parent))?.zip(self.roster(Some(self.record.state_id()))?);
-        let has_newcomer = rosters.is_none_or(|(readers, head)| !head.ids().is_subset(&readers.ids()));
+        // Any member may get another copy of a deleted message.
+        let is_deletion = deletions::is_own(self.db, &self.group, number)?;
+        let may_have_target = match deletions::target_of_own_edit(self.db, &self.group, number)? {
+            Some((place, epoch)) => self.state_of_message(place, epoch)?,
+            None if is_deletion => Some(self.record.state_id()),
+            None => return Ok(()),
+        };
+        let rosters = self.roster(Some(made.parent))?.zip(self.roster(may_have_target)?);
+        let has_newcomer =
+            rosters.map_or(is_deletion, |(readers, others)| !others.ids().is_subset(&readers.ids()));
         Ok(deletions::place_late(self.db, &self.group, number, self.record.epoch, has_newcomer)?)
+    }
+
+    /// The state that a stored message was encrypted in, if this client still knows it.
+    fn state_of_message(&self, place: Place, epoch: u64) -> Result<Option<StateId>, Error> {
+        Ok(match place {
+            Place::Branch { entry } | Place::Side { entry, .. } => self.node(&entry)?.map(|node| node.parent),
+            Place::Canonical { .. } => {
+                let of_epoch = self.nodes.values().filter(|node| node.epoch == epoch);
+                of_epoch.map(|node| node.id.as_state()).find(|state| self.is_in_log(state))
+            }
+        })
     }
 
     /// The author of a message that the log has placed, and that was not made in the state at its head. One from an earlier state of the log is

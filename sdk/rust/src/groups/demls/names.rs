@@ -15,7 +15,7 @@ use crate::{
         name::{Judgement, may_name},
         roles,
     },
-    model::{Place, ProvisionalName, Roster, SharedName, timeline::Kind},
+    model::{ExternalJoinReason, Place, ProvisionalName, Roster, SharedName, timeline::Kind},
     store::{
         Notice,
         backlogs::{self, Kept},
@@ -83,6 +83,19 @@ impl BranchWork<'_> {
             || backlogs::has(self.db, &self.group, Kept::Names, sender, &made.id)?)
     }
 
+    /// Whether this client has no valid name, and cannot judge one that the gateway lets count. Everybody who could tell it the name may have
+    /// left. A device that has joined by itself goes by the lists too, as it did on its branch.
+    fn is_only_name_on_offer(&self, made: &Made<'_>, sender: &[u8]) -> Result<bool, Error> {
+        let is_from_branch =
+            self.fork.welcome.is_some() && self.record.join_reason == Some(ExternalJoinReason::OwnGroup);
+        Ok(self.record.name.as_ref().is_none_or(|name| name.version == 0)
+            && matches!(made.place, Place::Side { .. })
+            && self.judge_of(&made.parent).is_none()
+            && (made.standing.is_permitted()
+                || (is_from_branch
+                    && backlogs::has(self.db, &self.group, Kept::Messages, sender, &made.id)?)))
+    }
+
     /// The log has recorded an entry that may hold a provisional name. `before` was shown until the log's entry was read.
     pub(super) fn judge_name(
         &mut self,
@@ -128,6 +141,11 @@ impl BranchWork<'_> {
             None => Judgement { holds: may_count && !is_lapsed, is_missed: false, may_retell: false },
         };
         let is_in_log = |at: StateId| self.is_in_log(&at) && self.states.contains(&at);
+        if !judgement.holds && may_count && !recorded.is_late && self.is_only_name_on_offer(made, sender)? {
+            self.record.name = Some(name.unverified());
+            self.notify_name(before, sender);
+            return Ok(());
+        }
         if !judgement.holds {
             // A member that has joined since may lack a list, so its rejection must not displace the name for the others.
             if self.line(&made.parent).any(is_in_log) {

@@ -299,6 +299,9 @@ impl BranchWork<'_> {
         let Some(Merged { log, .. }) = self.edit_roster() else { return };
         let notices = Arc::make_mut(log).record(seq, anchor, handshake, outcome);
         self.conclude_changes(handshake, &notices, me);
+        if matches!(outcome, Outcome::Lost(_)) {
+            self.tell_of_refused_removal(seq, &notices, me);
+        }
     }
 
     /// Folds the commit at entry `seq`, which leads from the head to the held `state`.
@@ -352,7 +355,11 @@ impl BranchWork<'_> {
         };
         self.note_invited_twice(&handshake, me);
         self.note_too_old_removals(&handshake);
-        self.fold((seq, self.anchor(&handshake.parent).max(anchor)), &handshake, Outcome::Lost(author), me);
+        let anchor = self.anchor(&handshake.parent).max(anchor);
+        self.fold((seq, anchor), &handshake, Outcome::Lost(author), me);
+        if let Some((body, Merged { log, .. })) = body.zip(self.edit_roster()) {
+            Arc::make_mut(log).note_intruders(anchor, &handshake, &body.author, author);
+        }
         body.into_iter().for_each(|body| self.keep_added_keys(id, body));
         Ok(())
     }

@@ -40,7 +40,7 @@ fn permissions(roster: &Replica, sender: &[u8]) -> [bool; 4] {
 
 impl BranchWork<'_> {
     /// The roster of the log, if it has every decision on the branch of `state`.
-    fn judge_of(&self, state: &StateId) -> Option<&Replica> {
+    pub(super) fn judge_of(&self, state: &StateId) -> Option<&Replica> {
         self.decided_roster().filter(|log| self.follows_roster() && log.can_judge(self.anchor(state)))
     }
 

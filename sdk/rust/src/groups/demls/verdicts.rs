@@ -163,6 +163,19 @@ impl BranchWork<'_> {
         self.notices.extend(refused);
     }
 
+    /// If the mark at `seq` has refused this device's removal, it stays, and cannot read what its branch has written since.
+    pub(super) fn tell_of_refused_removal(&mut self, seq: u64, notices: &[merge::Notice], me: &ClientId) {
+        let own =
+            self.decided_roster().filter(|log| log.includes(me)).and_then(|log| log.tree().device_of(me));
+        let is_refused = |notice: &merge::Notice| {
+            matches!(notice, merge::Notice::Refused { act, reason, .. }
+                if *reason != Refusal::TooOld && own.is_some_and(|own| act.removes(own)))
+        };
+        if notices.iter().any(is_refused) {
+            self.tell_missed(seq, seq);
+        }
+    }
+
     /// The gateway was `asked` for its verdicts on these commits, and has `refused` a change of some.
     pub(crate) fn conclude_unjudged(&mut self, asked: &[Bytes], refused: &[Bytes]) -> Result<(), Error> {
         let members = self.roster(self.fork.current())?.unwrap_or_default();

@@ -422,6 +422,11 @@ impl<'a> BranchWork<'a> {
         self.look_at(&self.active()?, look)
     }
 
+    /// Whether this client acts in a state that is not the head of the log.
+    pub(crate) fn is_on_branch(&self) -> bool {
+        self.fork.current().is_some_and(|state| state != self.record.state_id())
+    }
+
     /// The group as a user sees it.
     pub(crate) fn view(&self) -> Result<GroupView, Error> {
         let current = self.fork.current().filter(|_| self.record.status != Status::Joining);
@@ -429,7 +434,7 @@ impl<'a> BranchWork<'a> {
         let view = current.map(|state| self.look_at(&state, of)).transpose()?;
         Ok(GroupView {
             state_id: current.unwrap_or(self.record.state_id()),
-            provisional: current.is_some_and(|state| state != self.record.state_id()),
+            provisional: current.is_some() && self.is_on_branch(),
             retained_states: self.states.ids().count(),
             repairing: !(self.fork.owed.is_empty()
                 && self.fork.repairs.is_empty()
