@@ -16,6 +16,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use group_log::{
     ClientId,
     account_records::{self, Usage},
+    merge::{Act, Person},
     person::person_of,
 };
 use prost::Message;
@@ -201,12 +202,17 @@ impl Delivery {
             listed.repeatable = group.repeatable(self, &request.lost_invitees).await?;
             listed.refused = group.refused(request.decisions).await?;
         }
-        listed.former_members = Box::pin(self.former_members(&group, request.invitees)).await?;
+        listed.former_members = Box::pin(self.former_members(&group, reader, request.invitees)).await?;
         Ok(listed)
     }
 
     /// Those of these people or devices that have been in the group, and are out now.
-    async fn former_members(&self, group: &Group, invitees: Vec<Bytes>) -> Result<Vec<Bytes>, GatewayError> {
+    async fn former_members(
+        &self,
+        group: &Group,
+        reader: &ClientId,
+        invitees: Vec<Bytes>,
+    ) -> Result<Vec<Bytes>, GatewayError> {
         if invitees.len() > ASKED_INVITEES_MAX {
             return Err(GatewayError::bad_field(
                 "invitees",
@@ -216,9 +222,21 @@ impl Delivery {
         } else if invitees.is_empty() {
             return Ok(invitees);
         }
+        invitees.iter().try_for_each(|_| self.meter.read(reader))?;
         let members = &*group.members(self, Freshness::Current).await?;
+        // The cluster does not know whom a lost branch has had, and a gateway without a quorum has only its roster.
+        let (roster, asks_cluster) = match group {
+            Group::Ordered(_) => (None, true),
+            Group::Forkable(group) => (group.copy.roster().await?, self.detour(group.copy.shard).is_none()),
+        };
+        let roster = roster.as_deref();
         let ask = |id: Bytes| async move {
             let invitee = convert::client_id("invitees", id.clone()).map_err(GatewayError::bad_wire)?;
+            let person = Person::of(&invitee);
+            let is_out = roster.is_some_and(|of| of.knows(&person) && !of.holds(&Act::Invite(person)));
+            if is_out || !asks_cluster {
+                return Ok(is_out.then_some(id));
+            }
             let query = RosterQuery { client_id: id.clone(), ..RosterQuery::default() };
             let past =
                 self.cluster.reader.roster(group.id(), query, true).await?.standing.unwrap_or_default();

@@ -94,9 +94,16 @@ impl Delivery {
         if !matches!(group, Group::Forkable(group) if group.follows_lost_fork(reader, seq)?) {
             return Ok(None);
         }
-        match group.page(self, cursor, max, true).await {
-            Err(error) if error.oldest_kept().is_some() => Ok(None),
-            page => Ok(Some(page?).filter(|page| !page.entries.is_empty())),
+        let page = match group.page(self, cursor, max, true).await {
+            Err(error) if error.oldest_kept().is_some() => return Ok(None),
+            page => page?,
+        };
+        // The page may have the device's removal.
+        match group.require_member(self, reader, Freshness::ANY).await {
+            Ok(()) | Err(GatewayError::BranchLost(LOST_JOIN)) => {
+                Ok(Some(page).filter(|of| !of.entries.is_empty()))
+            }
+            Err(refusal) => Err(refusal),
         }
     }
 

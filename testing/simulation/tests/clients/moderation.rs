@@ -581,3 +581,22 @@ fn the_name_of_a_new_admin_at_an_evicted_site_outlasts_the_member_who_has_promot
         assert_eq!(names.each_ref().map(Option::as_deref), [Some("aboard"); 3]);
     });
 }
+
+#[test]
+fn an_edit_is_not_sent_again_for_a_member_whose_removal_is_refused() {
+    simulate_with_a_site(async |service| {
+        let (story, groups, _) = begin(service).await;
+        story.reconnect().await;
+        let post = say(&groups[EVE], "draft").await;
+        exchange(&story.members, &story.id).await;
+        story.cut().await;
+        groups[ANN].set_role("dee", Role::Member).await.unwrap();
+        groups[DEE].remove(&["bob"]).await.unwrap();
+        story.finish(&[EVE]).await;
+        groups[EVE].edit(&post, "not for Bob").await.unwrap();
+        story.finish(&[EVE]).await;
+        story.reconnect().await;
+        heal(service, &story.id, &story.members).await;
+        assert!(story.has_bob(ANN) && shows(&groups[ANN], "not for Bob") && shows(&groups[BOB], "draft"));
+    });
+}

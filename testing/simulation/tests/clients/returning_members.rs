@@ -405,3 +405,23 @@ fn a_member_whose_removal_is_all_that_the_log_has_removes_nobody_who_has_returne
         assert!(story.has_bob(ANN) && story.has(ANN, EVE) && shows(eve, "back"));
     });
 }
+
+#[test]
+fn a_stored_invitation_brings_back_nobody_who_has_come_and_gone_on_a_branch_that_a_resync_skips() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, true).await;
+        let [ann, cid, dee, ..] = &handles(&story.members, &story.id)[..] else { panic!() };
+        story.members[CID].transport.faults().is_offline = true;
+        assert!(cid.invite(&["bob"]).await.is_err());
+        dee.invite(&["bob"]).await.unwrap();
+        dee.remove(&["bob"]).await.unwrap();
+        ann.update().await.unwrap();
+        story.reconnect().await;
+        story.members[CID].transport.faults().is_offline = false;
+        story.members[CID].transport.faults().mismatches = 2;
+        story.members[CID].sync(&story.id).await.unwrap();
+        story.finish(&[CID, ANN]).await;
+        assert!(!story.has_bob(ANN));
+        assert_eq!(story.members[CID].take_failed_changes().unwrap().len(), 1);
+    });
+}

@@ -392,7 +392,7 @@ impl GroupDriver<'_> {
         if external.kind == GroupKind::Demls && reason.check(&external.read()?.tree, self.me()).is_err() {
             external.is_awaited = Box::pin(self.is_awaited(&external)).await?;
         }
-        Box::pin(self.fail_outdated_invitations(external.epoch)).await?;
+        Box::pin(self.fail_outdated_invitations(external.seq, external.epoch)).await?;
         let replaced = Box::pin(self.read_replaced_log(external.seq)).await?;
         let skipped = if replaced.is_none() { Box::pin(self.ask_for_skipped_changes()).await? } else { None };
         let known = self.record().ok();

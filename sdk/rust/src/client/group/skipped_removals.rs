@@ -12,6 +12,7 @@ use crate::{
     groups::common::work::Work,
     intents::{Action, Key, Origin},
     limits::ASKED_INVITEES,
+    store::GroupRecord,
 };
 
 /// The invitations that no caller waits for, of people and devices that are not in this client's last state.
@@ -32,10 +33,12 @@ fn stored_invitations(work: &Work<'_>) -> Result<Vec<(Key, Bytes)>, Error> {
 }
 
 impl GroupDriver<'_> {
-    /// Must be called before this client moves to a state of `epoch` without reading up to there.
-    pub(super) async fn fail_outdated_invitations(&self, epoch: u64) -> Result<(), Error> {
-        // An addition and a removal take a commit each.
-        if !self.record().is_ok_and(|record| epoch >= record.epoch.saturating_add(2)) {
+    /// Must be called before this client moves to the entry `seq` in `epoch` without reading up to there.
+    pub(super) async fn fail_outdated_invitations(&self, seq: u64, epoch: u64) -> Result<(), Error> {
+        // An addition and a removal take a commit each, or one mark.
+        let may_skip =
+            |of: GroupRecord| epoch >= of.epoch.saturating_add(2) || (of.may_branch() && seq > of.seq);
+        if !self.record().is_ok_and(may_skip) {
             return Ok(());
         }
         for page in self.with(|work| stored_invitations(work))?.chunks(ASKED_INVITEES) {

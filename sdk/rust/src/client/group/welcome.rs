@@ -322,7 +322,7 @@ impl GroupDriver<'_> {
             if welcome.seq > 0 { Box::pin(self.read_replaced_log(welcome.seq)).await? } else { None };
         let may_skip = welcome.seq > 0 && replaced.is_none() && !leaves_branch;
         if may_skip && self.record().is_ok_and(|record| record.held_state().is_some()) {
-            Box::pin(self.fail_outdated_invitations(welcome.epoch)).await?;
+            Box::pin(self.fail_outdated_invitations(welcome.seq, welcome.epoch)).await?;
         }
         let skipped = if may_skip { Box::pin(self.ask_for_skipped_changes()).await? } else { None };
         // The inviter can have the head withheld, by removing this client again.

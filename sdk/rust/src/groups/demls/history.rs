@@ -219,13 +219,18 @@ impl BranchWork<'_> {
         // Any member may get another copy of a deleted message.
         let is_deletion = deletions::is_own(self.db, &self.group, number)?;
         let may_have_target = match deletions::target_of_own_edit(self.db, &self.group, number)? {
-            Some((place, epoch)) => self.state_of_message(place, epoch)?,
+            // Whoever has left between the two was not meant to read the edit.
+            Some((place, epoch)) => {
+                self.state_of_message(place, epoch)?.filter(|of| !self.descends(&made.parent, of))
+            }
             None if is_deletion => Some(self.record.state_id()),
             None => return Ok(()),
         };
-        let rosters = self.roster(Some(made.parent))?.zip(self.roster(may_have_target)?);
-        let has_newcomer =
-            rosters.map_or(is_deletion, |(readers, others)| !others.ids().is_subset(&readers.ids()));
+        let head = self.roster(Some(self.record.state_id()))?;
+        let rosters = self.roster(Some(made.parent))?.zip(self.roster(may_have_target)?).zip(head);
+        let has_newcomer = rosters.map_or(is_deletion, |((readers, others), head)| {
+            !(&others.ids() & &head.ids()).is_subset(&readers.ids())
+        });
         Ok(deletions::place_late(self.db, &self.group, number, self.record.epoch, has_newcomer)?)
     }
 
