@@ -16,7 +16,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use group_log::{
     ClientId,
     account_records::{self, Usage},
-    merge::{Act, Person},
     person::person_of,
 };
 use prost::Message;
@@ -227,13 +226,15 @@ impl Delivery {
         // The cluster does not know whom a lost branch has had, and a gateway without a quorum has only its roster.
         let (roster, asks_cluster) = match group {
             Group::Ordered(_) => (None, true),
-            Group::Forkable(group) => (group.copy.roster().await?, self.detour(group.copy.shard).is_none()),
+            Group::Forkable(group) => (
+                group.copy.roster().await?,
+                self.paths().is_some_and(|paths| paths.is_direct(group.copy.shard)),
+            ),
         };
         let roster = roster.as_deref();
         let ask = |id: Bytes| async move {
             let invitee = convert::client_id("invitees", id.clone()).map_err(GatewayError::bad_wire)?;
-            let person = Person::of(&invitee);
-            let is_out = roster.is_some_and(|of| of.knows(&person) && !of.holds(&Act::Invite(person)));
+            let is_out = roster.is_some_and(|roster| roster.has_taken_out(&invitee));
             if is_out || !asks_cluster {
                 return Ok(is_out.then_some(id));
             }

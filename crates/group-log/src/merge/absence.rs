@@ -43,20 +43,31 @@ impl Replica {
         author: &ClientId,
         device: AuthorDevice,
     ) {
-        if !self.can_judge(anchor)
-            || !(device == AuthorDevice::Retired || self.is_silenced(&Person::of(author), anchor))
-        {
-            return;
-        }
+        let is_void = self.can_judge(anchor)
+            && (device == AuthorDevice::Retired || self.is_silenced(&Person::of(author), anchor));
         for person in commit.added.iter().map(Device::person) {
             let value = self.roster().value(&Register::Member(person.clone()));
+            let intruder = Intruder { anchor, person: person.clone() };
             // Somebody who was removed since the fork may have written as a member.
-            let was_out = !value.allows && value.writes.iter().all(|write| write.seq <= anchor);
-            self.absences.intruders.extend(was_out.then(|| Intruder { anchor, person: person.clone() }));
+            let was_out = value.writes.iter().all(|write| write.seq <= anchor);
+            if value.allows {
+                self.absences.intruders.remove(&intruder);
+            } else if is_void && was_out {
+                self.absences.intruders.insert(intruder);
+            }
         }
         while self.absences.intruders.len() > MAX_INTRUDERS {
             self.absences.intruders.pop_first();
         }
+    }
+
+    /// Returns whether a decision has taken out a device with this id or its owner, and none is in now.
+    pub fn has_taken_out(&self, client: &ClientId) -> bool {
+        let (person, [first, last]) =
+            (Person::of(client), [0, u64::MAX].map(|key| Device::new(client.clone(), key)));
+        let mut devices = self.roster().registers.range(Register::Device(first)..=Register::Device(last));
+        (self.knows(&person) && !self.holds(&Act::Invite(person)))
+            || (devices.any(|(_, value)| !value.allows) && !self.includes(client))
     }
 
     /// Whether none of the person's messages count on a branch that leaves the log at `anchor`.

@@ -584,19 +584,21 @@ fn the_name_of_a_new_admin_at_an_evicted_site_outlasts_the_member_who_has_promot
 
 #[test]
 fn an_edit_is_not_sent_again_for_a_member_whose_removal_is_refused() {
-    simulate_with_a_site(async |service| {
-        let (story, groups, _) = begin(service).await;
-        story.reconnect().await;
-        let post = say(&groups[EVE], "draft").await;
-        exchange(&story.members, &story.id).await;
-        story.cut().await;
-        groups[ANN].set_role("dee", Role::Member).await.unwrap();
-        groups[DEE].remove(&["bob"]).await.unwrap();
-        story.finish(&[EVE]).await;
-        groups[EVE].edit(&post, "not for Bob").await.unwrap();
-        story.finish(&[EVE]).await;
-        story.reconnect().await;
-        heal(service, &story.id, &story.members).await;
-        assert!(story.has_bob(ANN) && shows(&groups[ANN], "not for Bob") && shows(&groups[BOB], "draft"));
-    });
+    for travels in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (story, groups, spam) = begin(service).await;
+            groups[ANN].set_role("dee", Role::Member).await.unwrap();
+            story.finish(&[CID]).await;
+            let post = if travels { say(&groups[CID], "draft").await } else { spam };
+            groups[DEE].remove(&["bob"]).await.unwrap();
+            story.members[CID].move_to(DEE);
+            story.finish(&[CID]).await;
+            groups[CID].edit(&post, "not for Bob").await.unwrap();
+            story.finish(&[CID]).await;
+            story.reconnect().await;
+            heal(service, &story.id, &story.members).await;
+            assert!(story.has_bob(ANN) && shows(&groups[ANN], "not for Bob"));
+            assert!(!shows(&groups[BOB], "not for Bob"), "{travels}");
+        });
+    }
 }

@@ -99,6 +99,25 @@ fn a_banned_person_cannot_void_the_posts_of_a_member_by_adding_them_again() {
 }
 
 #[test]
+fn a_guest_whom_an_honest_member_adds_too_can_post() {
+    let mut log = Log::new();
+    log.win(&[Act::Ban(person("dee"))]);
+    log.lose("dee", "mal", true, AuthorDevice::Unknown);
+    log.lose("bob/1", "mal", true, AuthorDevice::Unknown);
+    log.win(&[Act::Remove(person("mal"))]);
+    assert_eq!(log.standing("mal", 1), Standing::Lapsed);
+}
+
+#[test]
+fn a_device_is_taken_out_by_itself_or_with_its_owner() {
+    let mut log = Log::new();
+    log.win(&[Act::Exclude(device("bob/2")), Act::Remove(person("dee"))]);
+    let are_out = ["bob", "bob/1", "bob/2", "dee/9", "fay"]
+        .map(|name| log.replica.has_taken_out(device(name).client()));
+    assert_eq!(are_out, [false, false, true, true, false]);
+}
+
+#[test]
 fn a_new_invitation_in_the_log_makes_no_message_from_before_the_removal_count_in_full() {
     for removal in [Act::Remove(person("bob")), Act::Exclude(device("bob/1"))] {
         let mut log = Log::new();

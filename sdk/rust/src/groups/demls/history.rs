@@ -227,11 +227,16 @@ impl BranchWork<'_> {
             None => return Ok(()),
         };
         let head = self.roster(Some(self.record.state_id()))?;
-        let rosters = self.roster(Some(made.parent))?.zip(self.roster(may_have_target)?).zip(head);
-        let has_newcomer = rosters.map_or(is_deletion, |((readers, others), head)| {
-            !(&others.ids() & &head.ids()).is_subset(&readers.ids())
-        });
-        Ok(deletions::place_late(self.db, &self.group, number, self.record.epoch, has_newcomer)?)
+        let fork = self.roster(self.line(&made.parent).find(|state| self.is_in_log(state)))?;
+        let resends = match (self.roster(Some(made.parent))?, self.roster(may_have_target)?, head) {
+            (Some(readers), Some(others), Some(head)) => {
+                let misses = |of: &Roster| !(&of.ids() & &head.ids()).is_subset(&readers.ids());
+                // An edit must not reach somebody whom its branch has removed.
+                misses(&others) && (is_deletion || fork.is_some_and(|fork| !misses(&fork)))
+            }
+            _ => is_deletion,
+        };
+        Ok(deletions::place_late(self.db, &self.group, number, self.record.epoch, resends)?)
     }
 
     /// The state that a stored message was encrypted in, if this client still knows it.
