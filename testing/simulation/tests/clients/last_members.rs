@@ -242,3 +242,23 @@ fn the_only_member_of_a_branch_leaves_although_their_app_never_runs_again() {
         assert_eq!(fay.group(&story.id).unwrap().members, [b"fay"]);
     });
 }
+
+#[test]
+fn an_invitee_of_an_evicted_site_who_joins_by_itself_keeps_the_name() {
+    with_either_start(async |service, start_late| {
+        let story = Story::with_two_devices(service, true).await;
+        let groups = handles(&story.members, &story.id);
+        groups[DEE].rename("aboard").await.unwrap();
+        groups[DEE].invite(&["bob"]).await.unwrap();
+        story.finish(&[DEE, BOB, SPARE]).await;
+        desert(&story).await;
+        service.evict(DEE).await;
+        service.stable(&story.id).await;
+        if start_late {
+            story.reconnect().await;
+            sleep(Duration::from_secs(60)).await;
+        }
+        assert_group_goes_on(&story, &story.members[BOB..], start_late).await;
+        assert_eq!(groups[BOB].state().unwrap().name.as_deref(), Some("aboard"));
+    });
+}

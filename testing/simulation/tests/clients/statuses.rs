@@ -6,6 +6,7 @@ use mls_client::{
 };
 
 use crate::{
+    branches::story::heal,
     reinvitations::{ANN, BOB, CID, DEE, EVE, SPARE, Story},
     support::simulate_with_a_site,
     timelines::{app, handles},
@@ -110,6 +111,28 @@ fn a_member_who_leaves_after_a_removal_on_a_branch_is_out_although_that_is_refus
             }
             assert!(!ann.state().unwrap().members.contains(&"eve".to_owned()));
             assert_eq!(status(eve), (GroupStatus::Left, false));
+        });
+    }
+}
+
+#[test]
+fn an_invitee_whose_removal_on_its_branch_is_refused_is_told_that_it_has_missed_the_rest() {
+    for reads_removal in [false, true] {
+        simulate_with_a_site(async |service| {
+            let story = Story::with_two_devices(service, true).await;
+            let [ann, _, dee, eve, phone, _] = &handles(&story.members, &story.id)[..] else { panic!() };
+            ann.remove(&["dee"]).await.unwrap();
+            eve.invite(&["bob"]).await.unwrap();
+            story.finish(&[BOB, DEE]).await;
+            dee.remove(&["bob"]).await.unwrap();
+            if reads_removal {
+                story.finish(&[BOB]).await;
+            }
+            story.reconnect().await;
+            heal(service, &story.id, &story.members).await;
+            assert_eq!(status(phone), (GroupStatus::Member, false));
+            let notices = story.members[BOB].notices(&story.id).unwrap();
+            assert!(notices.iter().any(|of| matches!(of, Notice::EntriesMissed { .. })), "{notices:?}");
         });
     }
 }

@@ -437,6 +437,9 @@ fn lost(
                 true => Taken::NotEntitled,
                 false => work.take_commit(&made, &commit.message)?,
             };
+            if taken == Taken::Removed {
+                work.tell_of_unjudged_removal(verdict.seq, &made.parent);
+            }
             // The authors of late messages send them again.
             let is_added = matches!(taken, Taken::NotEntitled | Taken::Removed)
                 && !recorded.is_late

@@ -176,6 +176,14 @@ impl BranchWork<'_> {
         }
     }
 
+    /// The same for a removal in the state `parent`, if the device has joined on that branch. It cannot tell whether the removal counts.
+    pub(super) fn tell_of_unjudged_removal(&mut self, seq: u64, parent: &StateId) {
+        let is_of_last_stay = self.fork.welcome.is_some_and(|of| self.descends(parent, &StateId(of.state)));
+        if is_of_last_stay && self.judge_of(parent).is_none() && !self.is_leaving() {
+            self.tell_missed(seq, seq);
+        }
+    }
+
     /// The gateway was `asked` for its verdicts on these commits, and has `refused` a change of some.
     pub(crate) fn conclude_unjudged(&mut self, asked: &[Bytes], refused: &[Bytes]) -> Result<(), Error> {
         let members = self.roster(self.fork.current())?.unwrap_or_default();
