@@ -31,8 +31,8 @@ pub enum Notice {
         #[serde(with = "hexed")]
         signature_key: Vec<u8>,
     },
-    /// This client resynced and will never receive these entries. Or the entry `first` has refused its removal on
-    /// a branch, and it cannot read the messages that have followed there.
+    /// This client resynced and will never receive these entries. Or the entry `first` records its removal on a
+    /// branch, which may not count, and it cannot read the messages that have followed there.
     EntriesMissed {
         /// The sequence number of the first missed entry.
         first: u64,

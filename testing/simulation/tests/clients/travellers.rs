@@ -397,9 +397,9 @@ fn a_running_traveller_pauses_while_a_message_waits_and_sends_it_when_an_admin_h
 fn an_edit_in_an_older_state_reaches_a_newcomer_only_if_they_have_read_the_original() {
     for (is_invited_first, ship_commits) in [(true, false), (true, true), (false, false)] {
         simulate_with_a_site(async |service| {
-            let (mut members, group) = story_with(service, &["ann", "tom", "bob"], impatient()).await;
+            let (mut members, group) = story_with(service, &["ann", "tom", "bob", "cid"], impatient()).await;
             members.push(service.open("eve", SHORE, impatient()));
-            let ([_, tom, bob, eve], groups) = (&members[..], handles(&members, &group)) else {
+            let ([_, tom, bob, cid, eve], groups) = (&members[..], handles(&members, &group)) else {
                 unreachable!()
             };
             eve.publish_key_packages().await.unwrap();
@@ -415,14 +415,14 @@ fn an_edit_in_an_older_state_reaches_a_newcomer_only_if_they_have_read_the_origi
             }
             finish(eve, &group).await;
             if ship_commits {
-                bob.update(&group).await.unwrap();
+                bob.remove(&group, &[cid.id().clone()]).await.unwrap();
             }
             tom.move_to(SHIP);
             groups[1].edit(&post, "final").await.unwrap();
             tom.flush(&group).await.unwrap();
             heal(service, &group, &members).await;
             assert!(groups[..3].iter().all(|group| shows(group, "final")));
-            assert_eq!(shows(&groups[3], "final"), is_invited_first);
+            assert_eq!(shows(&groups[4], "final"), is_invited_first);
             assert_eq!(eve.messages(&group, 0, 10).unwrap().is_empty(), !is_invited_first);
         });
     }

@@ -6,7 +6,7 @@ use group_log::{
     person::person_of,
 };
 
-use super::{process::Made, work::BranchWork};
+use super::{process::Made, standing::includes, work::BranchWork};
 use crate::{
     error::Error,
     event::EventKind,
@@ -230,9 +230,19 @@ impl BranchWork<'_> {
         let fork = self.roster(self.line(&made.parent).find(|state| self.is_in_log(state)))?;
         let resends = match (self.roster(Some(made.parent))?, self.roster(may_have_target)?, head) {
             (Some(readers), Some(others), Some(head)) => {
-                let misses = |of: &Roster| !(&of.ids() & &head.ids()).is_subset(&readers.ids());
-                // An edit must not reach somebody whom its branch has removed.
-                misses(&others) && (is_deletion || fork.is_some_and(|fork| !misses(&fork)))
+                let missing = |of: &Roster| {
+                    let (head, readers) = (head.ids(), readers.ids());
+                    Vec::from_iter(
+                        of.ids()
+                            .into_iter()
+                            .filter(|id| head.contains(id) && !readers.contains(id))
+                            .map(<[u8]>::to_vec),
+                    )
+                };
+                // An edit must not reach somebody whom its branch has removed, and who stays.
+                let stays = |id: &Vec<u8>| self.decided_roster().is_none_or(|log| includes(log, id));
+                !missing(&others).is_empty()
+                    && (is_deletion || fork.is_some_and(|fork| !missing(&fork).iter().any(stays)))
             }
             _ => is_deletion,
         };

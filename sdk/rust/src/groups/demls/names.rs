@@ -167,26 +167,20 @@ impl BranchWork<'_> {
         Ok(())
     }
 
-    /// The provisional names that the log has recorded as late, from the lowest.
-    pub(super) fn late_names(&self) -> Result<Vec<ProvisionalName>, Error> {
-        let is_recorded = |node: KnownEntry| node.verdict.is_some_and(|of| of.seq <= self.record.seq);
-        let mut late = Vec::new();
-        for name in &self.record.provisional_names {
-            late.extend(self.node(&EntryId(name.entry))?.is_none_or(is_recorded).then(|| name.clone()));
-        }
-        Ok(late)
-    }
-
     /// Not all members can read a late name, so only a new copy can make it valid. It stays provisional while this client's permission to
-    /// send one awaits its repair, and while an invitee has no other name.
+    /// send one awaits its repair.
     pub(super) fn settle_late_names(&mut self, me: &ClientId) -> Result<(), Error> {
-        let has_no_other = self.record.name.is_none() && self.record.has_yet_to_enter_log();
-        for ProvisionalName { entry, sender, name } in self.late_names()? {
-            if has_no_other && !sender.0.is_empty() {
+        let is_nameless_invitee = self.record.name.is_none() && self.record.has_yet_to_enter_log();
+        for ProvisionalName { entry, sender, name } in self.record.provisional_names.clone() {
+            let is_recorded = |node: KnownEntry| node.verdict.is_some_and(|of| of.seq <= self.record.seq);
+            if !self.node(&EntryId(entry))?.is_none_or(is_recorded) {
                 continue;
             }
             let (before, is_own) = (self.shown_name(), sender.0.is_empty());
-            if (is_own || self.follows_roster()) && self.awaits_right_to_name(me)? {
+            if is_nameless_invitee && !is_own {
+                // It may join by itself, and find nobody who could tell it the name.
+                self.record.name = Some(name.unverified());
+            } else if (is_own || self.follows_roster()) && self.awaits_right_to_name(me)? {
                 let roles = self.fork.current().map(|current| self.roles_in(&current)).transpose()?;
                 if !roles.is_some_and(|roles| may_name(roles.as_ref(), me.as_bytes())) {
                     continue;

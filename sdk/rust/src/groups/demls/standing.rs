@@ -18,7 +18,7 @@ use crate::{
     store::backlogs::{self, Kept},
 };
 
-fn includes(roster: &Replica, sender: &[u8]) -> bool {
+pub(super) fn includes(roster: &Replica, sender: &[u8]) -> bool {
     ClientId::new(sender.to_vec()).is_ok_and(|client| roster.includes(&client))
 }
 

@@ -97,10 +97,6 @@ pub(crate) fn begin<'a>(
         let was_member = !matches!(old.record.status, Status::Left(_) | Status::Closed);
         base.settled = history::settle_unseen(db, &base.group, seq, rank, was_member)?;
         base.abandon_provisional_names();
-        // An invitee who joins by itself may find nobody who could tell it the name.
-        if base.record.name.is_none() && old.record.has_yet_to_enter_log() {
-            base.record.name = old.late_names()?.pop().map(|late| late.name.unverified());
-        }
     }
     let (record_before, outbox_before, nodes) =
         old.map(|old| (old.record_before, old.outbox_before, old.nodes)).unwrap_or_default();
