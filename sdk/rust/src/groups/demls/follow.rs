@@ -437,7 +437,7 @@ fn lost(
                 true => Taken::NotEntitled,
                 false => work.take_commit(&made, &commit.message)?,
             };
-            if taken == Taken::Removed {
+            if taken == Taken::Removed && work.states.contains(&made.parent) {
                 work.tell_of_unjudged_removal(verdict.seq, &made.parent);
             }
             // The authors of late messages send them again.

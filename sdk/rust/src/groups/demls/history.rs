@@ -241,8 +241,13 @@ impl BranchWork<'_> {
                 };
                 // An edit must not reach somebody whom its branch has removed, and who stays.
                 let stays = |id: &Vec<u8>| self.decided_roster().is_none_or(|log| includes(log, id));
-                !missing(&others).is_empty()
-                    && (is_deletion || fork.is_some_and(|fork| !missing(&fork).iter().any(stays)))
+                match is_deletion {
+                    true => !missing(&others).is_empty(),
+                    false => {
+                        missing(&others).iter().any(stays)
+                            && fork.is_some_and(|fork| !missing(&fork).iter().any(stays))
+                    }
+                }
             }
             _ => is_deletion,
         };

@@ -179,7 +179,7 @@ impl BranchWork<'_> {
             let (before, is_own) = (self.shown_name(), sender.0.is_empty());
             if is_nameless_invitee && !is_own {
                 // It may join by itself, and find nobody who could tell it the name.
-                self.record.name = Some(name.unverified());
+                (self.record.name, self.record.awaits_name) = (Some(name.unverified()), true);
             } else if (is_own || self.follows_roster()) && self.awaits_right_to_name(me)? {
                 let roles = self.fork.current().map(|current| self.roles_in(&current)).transpose()?;
                 if !roles.is_some_and(|roles| may_name(roles.as_ref(), me.as_bytes())) {
