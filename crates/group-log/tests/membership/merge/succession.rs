@@ -9,8 +9,8 @@ use group_log::{
     EntryId, StateId,
     flags::Flags,
     merge::{
-        Act, AuthorDevice, Handshake, Notice, Outcome, Person, Replica, Seen, SignedStatement, Standing,
-        Statement, Tree,
+        Act, AuthorDevice, Handshake, Notice, Outcome, Person, Purpose, Replica, Seen, SignedStatement,
+        Standing, Statement, Tree,
     },
     roles::{Right, Role, Roles},
 };
@@ -261,6 +261,23 @@ fn the_standing_of_an_author_follows_the_roster_before_any_repair() {
         );
         assert_eq!([standing(0, "dee", Flags::NAME), standing(1, "fay", Flags::NAME)], [Unknown; 2]);
     }
+}
+
+#[test]
+fn a_replica_that_started_later_reports_a_promotion_that_an_older_removal_overrides() {
+    let (mut ashore, mut ship, mut log) = (Branch::new(), Branch::new(), Replica::new(10, start()));
+    let promotion = Act::Promote(person("eve"));
+    ashore.decide("ann", promotion.clone());
+    ashore.remove_leaf("eve");
+    ship.decide("ann", Act::Remove(person("eve")));
+    let [(promoted, with), (repair, without)] = &mut ashore.handshakes[..] else { panic!() };
+    let Purpose::Decision { statement, .. } = &mut promoted.purpose else { panic!() };
+    statement.seen.position = 10;
+    log.record(11, 10, promoted, Outcome::Won(with));
+    let removal = Handshake { entry: EntryId([9; 32]), ..ship.handshakes.remove(0).0 };
+    log.record(12, 1, &removal, Outcome::Lost(AuthorDevice::Unknown));
+    let overridden = Notice::Overridden { entry: Some(promoted.entry), act: promotion };
+    assert!(log.record(13, 11, repair, Outcome::Won(without)).contains(&overridden));
 }
 
 #[test]
