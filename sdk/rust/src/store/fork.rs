@@ -302,6 +302,10 @@ impl ForkRecord {
         StateId::from_slice(&self.current).ok()
     }
 
+    pub(crate) fn last_sent(&self) -> Option<LastSent> {
+        self.last_sent
+    }
+
     pub(crate) fn last_sent_in(&self, state: &StateId) -> Option<LastSent> {
         self.last_sent.filter(|last| last.state == state.0)
     }

@@ -427,3 +427,22 @@ fn an_edit_in_an_older_state_reaches_a_newcomer_only_if_they_have_read_the_origi
         });
     }
 }
+
+#[test]
+fn a_traveller_uses_up_no_key_of_its_own_state_after_a_restart() {
+    simulate_with_a_site(async |service| {
+        let (mut members, group) = story_with(service, &["ann", "tom", "bob"], impatient()).await;
+        cut_off(service, SHIP).await;
+        let tom = members.remove(1);
+        tom.update(&group).await.unwrap();
+        tom.move_to(SHIP);
+        tom.send(&group, "first").await.unwrap();
+        drop(tom);
+
+        let tom = service.open("tom", SHIP, impatient());
+        tom.transport.faults().lose_submissions = true;
+        tom.send(&group, "second").await.unwrap_err();
+        let first_try = tom.transport.faults().last_submission.parent_state_id.clone();
+        assert_eq!(first_try, members[1].group(&group).unwrap().state_id.to_bytes());
+    });
+}

@@ -103,6 +103,8 @@ pub(super) enum Planned {
     /// Closes the group in place of this intent to leave, or because all members are leaving.
     Close(Option<Key>),
     RenewTurns(Key),
+    /// Asks whether the gateway lacks this client's state.
+    CheckGateway,
     Discard,
     Other(Step),
 }
@@ -208,6 +210,10 @@ impl GroupDriver<'_> {
             }
             Ok(Planned::Close(leave)) => self.close_to_leave(leave, run).await,
             Ok(Planned::RenewTurns(key)) => self.renew_turns().await.and_then(|()| self.complete(key)),
+            Ok(Planned::CheckGateway) => match Box::pin(self.check_gateway_behind()).await {
+                Ok(_) | Err(Error::Call(_)) => Ok(Flow::Next),
+                Err(error) => Err(error),
+            },
             Ok(Planned::Discard) => self.discard().await,
             Ok(Planned::Other(Step::Read)) => self.read_to_end(run).await,
             Ok(Planned::Other(Step::Resync)) => self.resync(run).await,
@@ -355,6 +361,9 @@ impl GroupDriver<'_> {
                     Built::Settled
                 }
             },
+            (Step::Send, Work::Branching(work)) if self.has_to_check_gateway(work)? => {
+                return Ok(Planned::CheckGateway);
+            }
             (Step::Send, work) => return self.plan_message(work, None, run),
             (Step::FallBack, work) => return self.plan_fallback(work, run),
             (Step::Jitter, work) => {

@@ -14,7 +14,7 @@ use crate::{
     error::Error,
     groups::{
         common::work::Work,
-        demls::{self, Fallback, Obstacle},
+        demls::{self, BranchWork, Fallback, Obstacle},
     },
     intents::{GatewayState, Key, Step},
     limits::{BRANCH_IDS, GONE_WAIT},
@@ -32,6 +32,12 @@ impl GroupDriver<'_> {
 
     pub(super) fn is_gateway_behind(&self) -> bool {
         self.state().is_gateway_behind.load(Relaxed)
+    }
+
+    /// Whether this is the first message since the start, and the gateway may still be behind. Learning that from a refusal would use up a
+    /// key of this client's state at each start, and readers skip only so many.
+    pub(super) fn has_to_check_gateway(&self, work: &BranchWork<'_>) -> Result<bool, Error> {
+        Ok(!self.state().has_sent.swap(true, Relaxed) && work.may_have_fallen_back()?)
     }
 
     /// Explains the `refusal` of a submission that was made in `state`, after the client has uploaded what it could. Returns whether the

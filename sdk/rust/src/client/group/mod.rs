@@ -130,6 +130,8 @@ struct GroupState {
     is_unchecked: AtomicBool,
     /// The gateway lacked this client's state when it was last asked, and could not get it.
     is_gateway_behind: AtomicBool,
+    /// This process has begun to send in the group.
+    has_sent: AtomicBool,
     /// The last upload has left the gateway without some undecided entries.
     may_lack_messages: AtomicBool,
 }

@@ -68,6 +68,15 @@ impl BranchWork<'_> {
         Some(end.map_or(head, |node| node.id.as_state()))
     }
 
+    /// Whether this client's last message is undecided and in another state than its own, or the next one was refused before.
+    pub(crate) fn may_have_fallen_back(&self) -> Result<bool, Error> {
+        let was_refused =
+            self.outbox.first().is_some_and(|item| item.message.is_empty() && item.is_submitted());
+        let elsewhere = self.fork.last_sent().filter(|last| self.fork.current() != Some(StateId(last.state)));
+        let node = elsewhere.map(|last| self.node(&EntryId(last.entry))).transpose()?.flatten();
+        Ok(was_refused || node.is_some_and(|node| node.verdict.is_none()))
+    }
+
     /// Entries that a gateway has only if it has all of this client's messages in `state`.
     pub(crate) fn own_messages_in(&self, state: &StateId) -> Result<Vec<EntryId>, Error> {
         match self.fork.last_sent_in(state) {
