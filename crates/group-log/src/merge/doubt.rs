@@ -6,7 +6,7 @@
 //!
 //! A doubt changes no value. It says that the value may be yes in a roster that has every decision.
 
-use super::{Act, Author, Decision, Device, Refusal, Register, Roster};
+use super::{Act, Author, Decision, Device, Notice, Person, Refusal, Register, Roster};
 
 /// How many registers can be in doubt. Any further one counts as sure, which is the restrictive choice.
 const MAX_DOUBTS: usize = 4096;
@@ -36,6 +36,19 @@ impl Roster {
         if act.allows() && (may_count || is_unknown) && !is_overridden {
             self.doubt(register);
         }
+    }
+
+    /// The log has removed the person's last leaf. If a decision that this roster cannot judge has touched their role, it may have caused that.
+    /// Whatever the roster makes of the commit, those who have promoted the person are told, once.
+    pub(super) fn report_lost_role(&mut self, person: Person) -> Vec<Notice> {
+        let register = Register::Admin(person);
+        let Some(value) = self.registers.get_mut(&register).filter(|of| of.allows && of.is_in_doubt()) else {
+            return Vec::new();
+        };
+        let promotions = value.writes.iter_mut().filter_map(|write| write.entry.take());
+        promotions
+            .map(|entry| Notice::Overridden { entry: Some(entry), act: register.allowing_act() })
+            .collect()
     }
 
     pub(super) fn doubt(&mut self, register: Register) {

@@ -123,6 +123,7 @@ impl Replica {
         let mut before = std::mem::replace(&mut self.tree, after.clone());
         // A member who awaits a new leaf does not go with the old one.
         let staying: BTreeSet<_> = after.devices.iter().map(Device::person).collect();
+        let leaving = Vec::from_iter(before.people().into_iter().filter(|person| !staying.contains(person)));
         // Gateways list a leaf as due once it has proposed to leave, even if a lost branch has invited its owner again.
         let has_returned = |of: &&Device| {
             position == 0 && !staying.contains(of.person()) && self.has_returned_on_branch(of.person())
@@ -135,6 +136,7 @@ impl Replica {
             self.note_departures(seq, &mut before);
         }
         notices.extend(self.fold.roster.follow(position, &before, after));
+        notices.extend(leaving.into_iter().flat_map(|person| self.fold.roster.report_lost_role(person)));
 
         // A leaf that is about to be replaced is still there after a resync, or a repair at position 0.
         let is_complete = position > 0 && handshake.purpose != Purpose::Join;

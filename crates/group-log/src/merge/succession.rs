@@ -136,9 +136,7 @@ impl Replica {
                 return true;
             }
             self.gone.insert(device.clone(), seq);
-            // The author of an invitation or a promotion has to learn that a removal from before this replica has overridden it.
             roster.value(&Register::Member(person.clone())).writes.iter().any(|write| write.entry.is_some())
-                || roster.value(&Register::Admin(person.clone())).is_in_doubt()
         });
     }
 

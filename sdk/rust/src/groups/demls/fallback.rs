@@ -68,13 +68,17 @@ impl BranchWork<'_> {
         Some(end.map_or(head, |node| node.id.as_state()))
     }
 
-    /// Whether this client's last message is undecided and in another state than its own, or the next one was refused before.
+    /// Whether this client's last message may have gone to a gateway that is behind, or the next one may have been refused there.
     pub(crate) fn may_have_fallen_back(&self) -> Result<bool, Error> {
-        let was_refused =
-            self.outbox.first().is_some_and(|item| item.message.is_empty() && item.is_submitted());
+        let was_refused = self
+            .outbox
+            .first()
+            .is_some_and(|item| item.message.is_empty() && (item.is_submitted() || item.is_name()));
         let elsewhere = self.fork.last_sent().filter(|last| self.fork.current() != Some(StateId(last.state)));
         let node = elsewhere.map(|last| self.node(&EntryId(last.entry))).transpose()?.flatten();
-        Ok(was_refused || node.is_some_and(|node| node.verdict.is_none()))
+        Ok(was_refused
+            || (elsewhere.is_some() && self.is_on_branch())
+            || node.is_some_and(|node| node.verdict.is_none()))
     }
 
     /// Entries that a gateway has only if it has all of this client's messages in `state`.
