@@ -13,8 +13,9 @@ use prost_types::{
 
 use crate::{
     limits::{
-        ASKED_DECISIONS_MAX, BRANCH_IDS_MAX, CLIENT_MESSAGE_BYTES_MAX, KEY_PACKAGES_PER_UPLOAD_MAX,
-        KNOWN_BRANCH_ENTRIES_MAX, LISTEN_GROUPS_MAX, LOG_ENDS_MAX, NEWCOMERS_MAX,
+        ASKED_DECISIONS_MAX, ASKED_INVITEES_MAX, BRANCH_IDS_MAX, CLIENT_MESSAGE_BYTES_MAX,
+        KEY_PACKAGES_PER_UPLOAD_MAX, KNOWN_BRANCH_ENTRIES_MAX, LISTEN_GROUPS_MAX, LOG_ENDS_MAX,
+        NEWCOMERS_MAX,
     },
     quota::Traffic::{self, Reads, Writes},
 };
@@ -126,6 +127,7 @@ pub(super) const COUNTS: &[(&str, usize, Reason)] = &[
     ("ListDevicesRequest.people", 100, Reason::TooLarge),
     ("ListGoneMembersRequest.lost_invitees", NEWCOMERS_MAX, Reason::Malformed),
     ("ListGoneMembersRequest.decisions", ASKED_DECISIONS_MAX, Reason::Malformed),
+    ("ListGoneMembersRequest.invitees", ASKED_INVITEES_MAX, Reason::Malformed),
     ("SubscribeItemsRequest.cursor", MAX_DGROUP_MEMBERS, Reason::Malformed),
     // What has no row of its own. A test sees to it that there is nothing of the kind.
     ("a repeated field", 64, Reason::TooLarge),

@@ -27,7 +27,7 @@ use crate::{
     directory::presented,
     error::GatewayError,
     identity::Principal,
-    limits::{ASKED_INVITEES_MAX, DIRECTORY_SHARD, LISTED_GROUPS_AT_ONCE},
+    limits::{DIRECTORY_SHARD, LISTED_GROUPS_AT_ONCE},
 };
 
 impl Delivery {
@@ -212,13 +212,7 @@ impl Delivery {
         reader: &ClientId,
         invitees: Vec<Bytes>,
     ) -> Result<Vec<Bytes>, GatewayError> {
-        if invitees.len() > ASKED_INVITEES_MAX {
-            return Err(GatewayError::bad_field(
-                "invitees",
-                format!("at most {ASKED_INVITEES_MAX}"),
-                invitees.len(),
-            ));
-        } else if invitees.is_empty() {
+        if invitees.is_empty() {
             return Ok(invitees);
         }
         invitees.iter().try_for_each(|_| self.meter.read(reader))?;
