@@ -298,7 +298,7 @@ pub(crate) const MAX_NAMED_PROPOSALS_TO_LEAVE: usize = 16;
 /// Own removals whose verdicts a client still has to ask for, and how many of them one request names.
 pub(crate) const MAX_UNJUDGED_REMOVALS: usize = 1024;
 pub(crate) const ASKED_DECISIONS: usize = 64;
-/// Invitees that one request asks about before a resync.
+/// The maximum number of invitees in one ListGoneMembers request.
 pub(crate) const ASKED_INVITEES: usize = 64;
 
 /// How often a process tries the same additions and roles to repair a group.

@@ -39,7 +39,7 @@ impl Roster {
     }
 
     /// The log has removed the person's last leaf. If a decision that this roster cannot judge has touched their role, it may have caused that.
-    /// Whatever the roster makes of the commit, those who have promoted the person are told, once.
+    /// Reports each promotion of the person once, even if the roster does not follow that commit.
     pub(super) fn report_lost_role(&mut self, person: Person) -> Vec<Notice> {
         let register = Register::Admin(person);
         let Some(value) = self.registers.get_mut(&register).filter(|of| of.allows && of.is_in_doubt()) else {

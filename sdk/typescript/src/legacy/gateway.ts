@@ -13,7 +13,7 @@ const CALL_TIMEOUT_MS = 20_000
 /** How long creating a group waits for the gateway to name a shard, unless the app has named a region. */
 const NEW_ID_WAIT_MS = 2_000
 const RANDOM_ID_BYTES = 16
-/** The most invitees that one ListGoneMembers asks about. */
+/** The maximum number of invitees in one ListGoneMembers request. */
 const ASKED_INVITEES = 64
 
 export class Gateway {

@@ -219,7 +219,7 @@ impl BranchWork<'_> {
         // Any member may get another copy of a deleted message.
         let is_deletion = deletions::is_own(self.db, &self.group, number)?;
         let may_have_target = match deletions::target_of_own_edit(self.db, &self.group, number)? {
-            // Whoever has left between the two was not meant to read the edit.
+            // A member who was removed between the original and the edit must not read the edit.
             Some((place, epoch)) => {
                 self.state_of_message(place, epoch)?.filter(|of| !self.descends(&made.parent, of))
             }
