@@ -147,7 +147,7 @@ impl GroupStatus {
     /// A revoked device cannot read the commits that remove it.
     pub(super) fn unless_revoked(self, client: &crate::Client) -> Self {
         match self {
-            Self::Member | Self::Joining if client.revocation().borrow().is_some() => Self::Removed,
+            Self::Member | Self::Joining if client.is_revoked() => Self::Removed,
             status => status,
         }
     }

@@ -155,6 +155,7 @@ impl Client {
         let groups = group::Groups::new(store.group_ids()?);
         transport.set_device(identity.device_proof());
         let timelines = timeline::TimelinesState::new(&store)?;
+        let inbox = inbox::InboxState::new(&store)?;
         let (store, (crypto, tally, decisions)) = (SharedStore::new(store), Default::default());
         let inner = Inner {
             resources: context::Resources {
@@ -173,7 +174,7 @@ impl Client {
             dimls: Default::default(),
             account: Default::default(),
             key_packages: Default::default(),
-            inbox: Default::default(),
+            inbox,
             callers: Mutex::default(),
             tasks: Default::default(),
             timelines,

@@ -214,12 +214,7 @@ impl Context<'_> {
 
     pub(super) fn note_failure(&self, error: Error, what: &str) {
         match error {
-            Error::Call(error) if error.is_revoked() => {
-                self.inbox().note_signed_out();
-                if self.client.inner.publisher.revocation.borrow().is_none() {
-                    self.publish(super::Update::of(None, super::UpdateEvent::Revoked(error)));
-                }
-            }
+            Error::Call(error) if error.is_revoked() => self.inbox().note_revocation(error),
             error => tracing::debug!(%error, "{what}; trying again"),
         }
     }

@@ -42,6 +42,16 @@ pub(crate) fn forget_versions(db: &Connection) -> Result<(), StoreError> {
     Ok(())
 }
 
+/// Whether a gateway has refused this device as revoked.
+pub(crate) fn is_revoked(db: &Connection) -> Result<bool, StoreError> {
+    Ok(db.prepare_cached("SELECT 1 FROM identity WHERE is_revoked")?.exists([])?)
+}
+
+pub(crate) fn set_revoked(db: &Connection, is_revoked: bool) -> Result<(), StoreError> {
+    db.execute("UPDATE identity SET is_revoked = ?1", [is_revoked])?;
+    Ok(())
+}
+
 pub(crate) fn is_blocked(db: &Connection, person: &[u8]) -> Result<bool, StoreError> {
     Ok(db.prepare_cached("SELECT 1 FROM blocked WHERE person = ?1")?.exists([person])?)
 }

@@ -39,6 +39,9 @@ pub struct ForkRecord {
     /// This client has resynced, and the log has had nothing but resyncs since. So a removal may be owed for a branch that it has not read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_owe_unseen: bool,
+    /// The sequence number of the last entry with a name.
+    #[serde(default)]
+    pub(crate) named_at: u64,
     /// Number of the next message.
     pub(crate) next_message: u64,
     /// Arrival number of the newest undecided entry.

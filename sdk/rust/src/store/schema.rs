@@ -10,7 +10,7 @@ const APPLICATION_ID: i32 = 0x4343_4454;
 /// One script per version, in order. The number of scripts is the newest version; a script never changes once it was released.
 ///
 /// A script has to take the same time for any history. Those up to version 13 do not, so [`migration`](super::migration) runs them on empty tables.
-pub(super) const VERSIONS: [&str; 21] = [
+pub(super) const VERSIONS: [&str; 22] = [
     "
     CREATE TABLE identity (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -451,6 +451,10 @@ pub(super) const VERSIONS: [&str; 21] = [
     ",
     "
     -- Rosters are written with version 2 of their encoding.
+    ",
+    "
+    -- A gateway has refused this device as revoked.
+    ALTER TABLE identity ADD COLUMN is_revoked INTEGER NOT NULL DEFAULT 0;
     ",
 ];
 

@@ -1,15 +1,15 @@
 //! What a device shows while the roster has it out, and no commit of the log has removed its leaf.
 
 use mls_client::{
-    Notice,
-    app::{EventKind, Group, GroupStatus},
+    Notice, Options,
+    app::{EventKind, Group, GroupStatus, NewGroup},
 };
 
 use crate::{
     branches::story::heal,
     reinvitations::{ANN, BOB, CID, DEE, EVE, SPARE, Story},
-    support::simulate_with_a_site,
-    timelines::{app, handles},
+    support::{simulate, simulate_with_a_site, until},
+    timelines::{self, app, handles, running},
 };
 
 fn status(group: &Group) -> (GroupStatus, bool) {
@@ -55,6 +55,23 @@ fn a_device_that_only_reads_the_log_is_out_before_any_member_has_repaired_the_gr
         assert_eq!(status(cid), (GroupStatus::Removed, true));
         story.finish(&[DEE, CID]).await;
         assert_eq!(status(cid), (GroupStatus::Removed, false));
+    });
+}
+
+#[test]
+fn a_revoked_device_is_out_after_a_start_without_a_gateway() {
+    simulate(async |service| {
+        let [phone, laptop] = ["ann;device=phone", "ann;device=laptop"];
+        let (app, other) = (running(service, phone, 0).await, running(service, laptop, 0).await);
+        let group = app.create(NewGroup::default()).await.unwrap();
+        other.client().revoke_device(app.client().id()).await.unwrap();
+        until("the phone knows", || status(&group).0 == GroupStatus::Removed).await;
+        app.stop().await;
+        drop((group, app));
+
+        let app = timelines::app(service.open(phone, 0, Options::default()).client);
+        assert_eq!(status(&app.groups().unwrap()[0]).0, GroupStatus::Removed);
+        assert_eq!(app.conversations().unwrap()[0].status, GroupStatus::Removed);
     });
 }
 

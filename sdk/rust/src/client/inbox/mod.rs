@@ -2,12 +2,13 @@
 
 mod check_in;
 mod connection;
+mod revocation;
 mod watch;
 mod welcome_queues;
 
 use std::{
     ops::Deref,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -33,6 +34,7 @@ use crate::{
     },
     model::CallError,
     runtime::{Instant, sleep, timeout},
+    store::{Store, account},
     transport::CallStream,
 };
 
@@ -61,6 +63,13 @@ pub(super) struct InboxState {
     /// Changes when the inbox stream begins or ends a Welcome. Each has a clone of `processing` meanwhile.
     activity: tokio::sync::watch::Sender<()>,
     processing: Arc<()>,
+    is_revoked: AtomicBool,
+}
+
+impl InboxState {
+    pub(super) fn new(store: &Store) -> Result<Self, Error> {
+        Ok(InboxState { is_revoked: account::is_revoked(store.db())?.into(), ..Self::default() })
+    }
 }
 
 impl<'a> Inbox<'a> {

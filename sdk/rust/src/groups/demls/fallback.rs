@@ -70,10 +70,8 @@ impl BranchWork<'_> {
 
     /// Whether this client's last message may have gone to a gateway that is behind, or the next one may have been refused there.
     pub(crate) fn may_have_fallen_back(&self) -> Result<bool, Error> {
-        let was_refused = self
-            .outbox
-            .first()
-            .is_some_and(|item| item.message.is_empty() && (item.is_submitted() || item.is_name()));
+        let was_refused =
+            self.outbox.iter().any(|item| item.message.is_empty() && (item.is_submitted() || item.is_name()));
         let elsewhere = self.fork.last_sent().filter(|last| self.fork.current() != Some(StateId(last.state)));
         let node = elsewhere.map(|last| self.node(&EntryId(last.entry))).transpose()?.flatten();
         Ok(was_refused

@@ -4,7 +4,7 @@
 
 use group_log::{
     ClientId, EntryId, StateId,
-    merge::{AuthorDevice, Replica, Standing},
+    merge::{AuthorDevice, Handshake, Purpose, Replica, Standing},
     roles::Roles,
 };
 
@@ -47,6 +47,19 @@ impl BranchWork<'_> {
         if matches!(made.place, Place::Branch { .. }) {
             self.notify_name(before, sender);
         }
+    }
+
+    /// The log has a commit whose author had not read the last name, and may be gone before it can tell that to those whom it adds. In the
+    /// opposite order the name [is missed](Judgement::is_missed).
+    pub(super) fn owe_name_to_invitees(&mut self, commit: &Handshake, me: &ClientId) {
+        let read_up_to = match &commit.purpose {
+            Purpose::Decision { statement, .. } => statement.seen.position,
+            Purpose::Repair { position } => *position,
+            Purpose::Join => return,
+        };
+        self.owes_name |= !commit.added.is_empty()
+            && read_up_to < self.fork.named_at
+            && self.decided_roster().is_some_and(|log| permits_name(log, me.as_bytes()));
     }
 
     /// Whether both the head, which has these members and roles, and the roster let a client name the group.
@@ -104,6 +117,9 @@ impl BranchWork<'_> {
         before: Option<SharedName>,
         me: &ClientId,
     ) -> Result<(), Error> {
+        if let Place::Canonical { seq } | Place::Side { seq, .. } = made.place {
+            self.fork.named_at = seq;
+        }
         let Some((sender, name)) = self.take_provisional_name(&made.id) else {
             // It may have told the name to a new member, and its author may be unable to send it again.
             self.owes_name |= recorded.is_late && self.awaits_right_to_name(me)?;

@@ -323,6 +323,7 @@ impl BranchWork<'_> {
             let handshake =
                 Handshake::commit((state.into(), head, anchor), (author, message), before, &after);
             self.fold((seq, anchor), &handshake, Outcome::Won(&after), me);
+            self.owe_name_to_invitees(&handshake, me);
         }
         Ok(())
     }
