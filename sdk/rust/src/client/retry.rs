@@ -207,7 +207,10 @@ impl Context<'_> {
                     Tally::count(&self.tally().retried);
                     self.pause_unless_decided(&mut backoff, error.retry_after, &mut decisions).await;
                 }
-                answer => return answer,
+                answer => {
+                    self.inbox().note_response(answer.as_ref().err());
+                    return answer;
+                }
             }
         }
     }

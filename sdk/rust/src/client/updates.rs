@@ -226,6 +226,7 @@ impl Publisher {
     /// A `send` fails only if nobody listens, which is allowed.
     pub(super) fn publish(&self, update: Update) {
         let subscribers = lock(&self.subscribers);
+        // The status of each group depends on it, and a subscriber may read that at once.
         if let [UpdateEvent::Revoked(refusal)] = &update.events[..] {
             self.revocation.send_replace(Some(refusal.clone()));
         }

@@ -456,5 +456,5 @@ fn other_files_are_refused_with_the_reason() {
     let newer = folder.path().join("newer");
     drop(Store::open(&newer).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: 21, got: 99 })));
+    assert!(matches!(Store::open(&newer), Err(StoreError::NewerSchema { known: schema::NEWEST, got: 99 })));
 }

@@ -60,19 +60,28 @@ fn a_device_that_only_reads_the_log_is_out_before_any_member_has_repaired_the_gr
 
 #[test]
 fn a_revoked_device_is_out_after_a_start_without_a_gateway() {
-    simulate(async |service| {
-        let [phone, laptop] = ["ann;device=phone", "ann;device=laptop"];
-        let (app, other) = (running(service, phone, 0).await, running(service, laptop, 0).await);
-        let group = app.create(NewGroup::default()).await.unwrap();
-        other.client().revoke_device(app.client().id()).await.unwrap();
-        until("the phone knows", || status(&group).0 == GroupStatus::Removed).await;
-        app.stop().await;
-        drop((group, app));
+    for is_running in [true, false] {
+        simulate(async |service| {
+            let [phone, laptop] = ["ann;device=phone", "ann;device=laptop"];
+            let (app, other) = (running(service, phone, 0).await, running(service, laptop, 0).await);
+            let group = app.create(NewGroup::default()).await.unwrap();
+            if !is_running {
+                app.stop().await;
+            }
+            other.client().revoke_device(app.client().id()).await.unwrap();
+            if is_running {
+                until("the phone knows", || status(&group).0 == GroupStatus::Removed).await;
+                app.stop().await;
+            } else {
+                app.client().sync(&app.client().group_ids().unwrap()[0]).await.unwrap_err();
+            }
+            drop((group, app));
 
-        let app = timelines::app(service.open(phone, 0, Options::default()).client);
-        assert_eq!(status(&app.groups().unwrap()[0]).0, GroupStatus::Removed);
-        assert_eq!(app.conversations().unwrap()[0].status, GroupStatus::Removed);
-    });
+            let app = timelines::app(service.open(phone, 0, Options::default()).client);
+            assert_eq!(status(&app.groups().unwrap()[0]).0, GroupStatus::Removed, "{is_running}");
+            assert_eq!(app.conversations().unwrap()[0].status, GroupStatus::Removed);
+        });
+    }
 }
 
 #[test]

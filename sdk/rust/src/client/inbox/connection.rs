@@ -63,9 +63,6 @@ impl Inbox<'_> {
 
     pub(super) fn note_inbox_item(&self, item: &WatchInboxResponse) {
         self.note_check_in(item);
-        if item.reach() == Reach::Cluster {
-            self.note_admission();
-        }
         if item.key_packages.is_none() {
             self.change_connection(|known| known.after_item(item.reach()));
         }

@@ -1,4 +1,5 @@
-//! Whether this device is revoked. It cannot read the commits that remove it, so its groups go by a gateway's refusal, also after a start.
+//! Whether this device is revoked. It cannot read the commits that remove it, so its groups go by the last response of a gateway, also after
+//! a start. A refusal can end, because a restore loses revocations and a deleted account can be created again.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,37 +12,33 @@ use crate::{
 
 impl Client {
     pub(crate) fn is_revoked(&self) -> bool {
-        self.inner.inbox.is_revoked.load(Relaxed)
+        self.inner.inbox.is_revoked.load(Relaxed) || self.revocation().borrow().is_some()
     }
 }
 
 impl Inbox<'_> {
+    /// A gateway has refused a running client.
     pub(crate) fn note_revocation(&self, refusal: CallError) {
         self.note_signed_out();
-        self.set_revoked(true);
+        self.note_response(Some(&refusal));
         if self.client.revocation().borrow().is_none() {
             self.publish(Update::of(None, UpdateEvent::Revoked(refusal)));
         }
     }
 
-    /// A gateway that reaches the cluster serves this device. A restore has lost the revocation, or a linked gateway had invented it.
-    pub(super) fn note_admission(&self) {
-        if self.set_revoked(false) {
+    /// Other errors than a revocation say nothing.
+    pub(crate) fn note_response(&self, error: Option<&CallError>) {
+        let is_revoked = error.is_some();
+        if error.is_none_or(CallError::is_revoked)
+            && self.state.is_revoked.swap(is_revoked, Relaxed) != is_revoked
+        {
+            // If it cannot be stored, a gateway says it again after the next start.
+            _ = self.with_store(|store| store.transaction(|db| account::set_revoked(db, is_revoked)));
             self.client
                 .group_ids()
                 .iter()
                 .flatten()
                 .for_each(|group| self.client.announce(group, Scope::State));
         }
-    }
-
-    /// Returns whether that is a change.
-    fn set_revoked(&self, is_revoked: bool) -> bool {
-        let is_change = self.state.is_revoked.swap(is_revoked, Relaxed) != is_revoked;
-        if is_change {
-            // If it cannot be stored, a gateway says it again after the next start.
-            _ = self.with_store(|store| store.transaction(|db| account::set_revoked(db, is_revoked)));
-        }
-        is_change
     }
 }
