@@ -9,6 +9,7 @@ use crate::{
     branches::story::{heal, story_with},
     reinvitations::{ANN, BOB, DEE, EVE, NAMES, Story},
     support::{Service, impatient, simulate_with_a_site},
+    timelines::handles,
 };
 
 const LAST: usize = BOB + 1;
@@ -130,4 +131,24 @@ fn a_former_admin_completes_a_handover_that_no_running_device_has_read() {
         heal(service, id, &story.members).await;
         assert_eq!([eve, dee, cid].map(|of| role(&story, ANN, of.id())), expected);
     });
+}
+
+#[test]
+fn an_invitee_is_told_a_name_that_its_absent_inviter_has_never_read() {
+    for is_lost in [false, true] {
+        simulate_with_a_site(async |service| {
+            let story = begin(service, &NAMES[..BOB], &[("bob", DEE)]).await;
+            story.members[ANN].rename(&story.id, "Harbour").await.unwrap();
+            if is_lost {
+                story.members[ANN].update(&story.id).await.unwrap();
+            }
+            story.invite_bob(DEE).await;
+            story.reconnect().await;
+            for member in [ANN, BOB] {
+                story.run(member).await;
+            }
+            let name = handles(&story.members, &story.id)[BOB].state().unwrap().name;
+            assert_eq!(name.as_deref(), Some("Harbour"), "{is_lost}");
+        });
+    }
 }
