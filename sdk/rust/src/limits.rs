@@ -293,6 +293,8 @@ pub(crate) const MAX_BRANCH_ADDITIONS: usize = 1024;
 pub(crate) const MAX_UNDECIDED_HANDSHAKES: usize = 2048;
 /// Undecided removals and demotions that a statement names as seen, beyond those of its own acts.
 pub(crate) const MAX_SEEN_DECISIONS: usize = 64;
+/// Authors of late messages whom a reader waits for in a group. It reports the messages of any earlier one as missed.
+pub(crate) const MAX_AWAITED_RESENDS: usize = 256;
 /// Earlier proposals of the same request that a proposal to leave names. It is enough that the log has one of them.
 pub(crate) const MAX_NAMED_PROPOSALS_TO_LEAVE: usize = 16;
 /// Own removals whose verdicts a client still has to ask for, and how many of them one request names.

@@ -57,7 +57,7 @@ export function noteRoles(group: Group): void {
 export function collectNotices(client: Client): void {
   const who = (id: string) => (personOf(id) === client.person ? "You" : quoted(personOf(id)))
   client.on("notice", ({ group, message }) => warn(group, message))
-  client.on("missed", ({ group }) => warn(group, "This device was away for too long, and has missed some messages."))
+  client.on("missed", ({ group }) => warn(group, "This device has missed some messages, because it or their author was away for too long."))
   client.on("unreadable", ({ group }) => note(group, "A message could not be decrypted.", true))
   client.on("left", ({ group, reason, by }) => {
     if (reason === "closed") note(group, by ? `${who(by)} closed the group` : "The group was deleted", true)

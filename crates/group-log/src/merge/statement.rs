@@ -57,14 +57,19 @@ impl SignedStatement {
         Self::decode(split_authenticated_data(flags::authenticated_data(message)?)?.0).ok()
     }
 
+    /// Reads the statement of a commit or a proposal.
+    pub fn of_handshake(content: &Content) -> Option<Self> {
+        match content {
+            Content::Commit(commit) => Self::of(&commit.message),
+            Content::Proposal { message } => Self::of(message),
+            _ => None,
+        }
+    }
+
     /// Returns whether a commit or a proposal states the removal or the invitation of a client. The signature is not verified.
     pub fn concerns(content: &Content, client: &ClientId) -> bool {
-        let message = match content {
-            Content::Commit(commit) => &commit.message,
-            Content::Proposal { message } => message,
-            _ => return false,
-        };
-        Self::of(message).is_some_and(|signed| signed.statement.acts.iter().any(|act| act.concerns(client)))
+        Self::of_handshake(content)
+            .is_some_and(|signed| signed.statement.acts.iter().any(|act| act.concerns(client)))
     }
 
     /// Returns the `authenticated_data` with this statement, followed by the other fields of the protobuf message.

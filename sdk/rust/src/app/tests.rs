@@ -205,6 +205,15 @@ async fn a_state_of_version_21_opens_with_the_doubts_of_its_roster() {
 }
 
 #[tokio::test]
+async fn a_state_of_version_22_opens_with_its_revocation() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state");
+    fs::write(&path, include_bytes!("../store/samples/version-22.state")).unwrap();
+    let group = offline(Store::open(&path).unwrap(), "ann;device=phone").groups().unwrap().remove(0);
+    assert_eq!(group.state().unwrap().status, GroupStatus::Removed);
+}
+
+#[tokio::test]
 async fn a_state_of_version_20_opens_with_the_posts_that_a_removed_device_cannot_confirm() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state");

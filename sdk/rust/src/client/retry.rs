@@ -207,10 +207,7 @@ impl Context<'_> {
                     Tally::count(&self.tally().retried);
                     self.pause_unless_decided(&mut backoff, error.retry_after, &mut decisions).await;
                 }
-                answer => {
-                    self.inbox().note_response(answer.as_ref().err());
-                    return answer;
-                }
+                answer => return answer.inspect_err(|error| self.inbox().note_refusal(error)),
             }
         }
     }

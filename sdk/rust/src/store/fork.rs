@@ -73,8 +73,8 @@ pub struct ForkRecord {
     /// Additions that were not repaired when this client was upgraded from a version without a roster.
     #[serde(default, rename = "lost_additions", skip_serializing_if = "Vec::is_empty")]
     pub(crate) inherited_additions: Vec<Addition>,
-    /// Undecided decisions that this client's roster lacks, although its own have seen them: those of an evicted gateway, and the
-    /// restrictions that the member who added it on a branch had seen.
+    /// Undecided decisions that this client's roster lacks, although its own have seen them: those of an evicted gateway, the
+    /// restrictions that the member who added it on a branch had seen, and removals that it cannot verify.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     seen: Vec<SeenDecision>,
     /// Members whom a decision removes that is too old for this client's roster.
@@ -92,6 +92,19 @@ pub struct ForkRecord {
     /// The first proposals of this client's current request to leave. Each epoch needs another.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     proposals_to_leave: Vec<SeenDecision>,
+    /// For each author, the last late message that this client could not decrypt, until they have sent it again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) awaited_resends: Vec<AwaitedResend>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AwaitedResend {
+    pub(crate) author: MemberId,
+    /// The entry that it was first encrypted as.
+    #[serde(with = "hexed")]
+    pub(crate) entry: [u8; 32],
+    /// The sequence number of the `Late` mark.
+    pub(crate) seq: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -94,7 +94,8 @@ pub use self::{
 };
 pub(crate) use self::{
     fork::{
-        Addition, BranchWelcome, Delivered, InheritedRemoval, Removal, Repairs, UnjudgedRemoval, Uploaded,
+        Addition, AwaitedResend, BranchWelcome, Delivered, InheritedRemoval, Removal, Repairs,
+        UnjudgedRemoval, Uploaded,
     },
     groups::GroupUpdate,
     history::Rank,

@@ -141,7 +141,7 @@ impl fmt::Display for Notice {
             ),
             Notice::EntriesMissed { first, last } => write!(
                 f,
-                "you were away for too long or could not follow the group, and missed entries {first} to {last}"
+                "you missed entries {first} to {last}: you were away for too long, could not follow the group, or lack the keys of a partition's messages"
             ),
             Notice::KeysKeptLonger { past_epochs } => write!(
                 f,

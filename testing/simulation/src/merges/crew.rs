@@ -40,6 +40,8 @@ pub(super) struct Crew<'h> {
     pub(super) served: Vec<Place>,
     /// The places whose gateways were evicted, and are still cut off.
     pub(super) evicted: Vec<Place>,
+    /// Those of them that have had a contact since, and so may have given up their branches.
+    pub(super) readmitted: Vec<Place>,
     /// What was wrong with the answers to calls.
     pub(super) faults: Vec<String>,
 }
@@ -106,6 +108,7 @@ impl<'h> Crew<'h> {
             posts: Vec::new(),
             served: Vec::new(),
             evicted: Vec::new(),
+            readmitted: Vec::new(),
             faults: Vec::new(),
         };
         let homes = cast.devices().filter_map(|device| Some((device, cast.home(device)?)));
@@ -318,6 +321,8 @@ impl<'h> Crew<'h> {
                     || self.ledger.may_be_unknown_at(author, place)
                     // The eviction has let it delete the states that this gateway continues from.
                     || self.evicted.contains(&place)))
+            // The contact may have ended before the Welcome of a device that only the old branch has.
+            || (self.readmitted.contains(&place) && self.ledger.may_be_unknown_at(author, Place::Shore))
             || (self.ledger.is_cut_off(place) && !self.served.contains(&place));
         if !is_accepted && is_in == Some(true) && !may_wait {
             let author = self.cast.name(author);
@@ -363,6 +368,7 @@ impl<'h> Crew<'h> {
     pub(super) fn note_heal(&mut self, place: Place) {
         let was_evicted = self.evicted.contains(&place);
         self.evicted.retain(|other| *other != place);
+        self.readmitted.retain(|other| *other != place);
         self.ledger.doubt_names(place, was_evicted, |device| self.devices[device.0].process.is_some());
         self.ledger.heal(place);
         for post in self.posts.iter_mut().filter(|post| post.place == place && !post.is_reported) {

@@ -124,6 +124,7 @@ impl History<'_> {
                 for crew in &mut self.crews {
                     crew.ledger.leak(place, Place::Shore);
                     crew.ledger.leak(Place::Shore, place);
+                    crew.readmitted.extend(crew.evicted.contains(&place).then_some(place));
                 }
                 self.settle(QUIET_AFTER_HEAL).await?;
                 if self.rotates_after_each_contact || bytes % 2 == 0 {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use mls_client::{ClientId, Rights, Role, Status};
+use mls_client::{ClientId, Notice, Rights, Role, Status};
 use tokio::time::sleep;
 
 use crate::{
     branches::story::{heal, story_with},
     reinvitations::{ANN, BOB, DEE, EVE, NAMES, Story},
-    support::{Service, impatient, simulate_with_a_site},
+    support::{Service, impatient, simulate_with_a_site, texts},
     timelines::handles,
 };
 
@@ -149,6 +149,49 @@ fn an_invitee_is_told_a_name_that_its_absent_inviter_has_never_read() {
             }
             let name = handles(&story.members, &story.id)[BOB].state().unwrap().name;
             assert_eq!(name.as_deref(), Some("Harbour"), "{is_lost}");
+        });
+    }
+}
+
+#[test]
+fn a_late_post_arrives_or_is_reported_as_missed_once_its_author_is_out() {
+    #[derive(Debug, PartialEq)]
+    enum Author {
+        Returns,
+        IsRemovedBefore,
+        IsRemovedAfterwards,
+    }
+    for author in [Author::Returns, Author::IsRemovedBefore, Author::IsRemovedAfterwards] {
+        simulate_with_a_site(async |service| {
+            let story = begin(service, &NAMES[..BOB], &[]).await;
+            let (id, ann) = (&story.id, &story.members[ANN]);
+            let is_told =
+                || ann.notices(id).unwrap().iter().any(|of| matches!(of, Notice::EntriesMissed { .. }));
+            story.members[EVE].send(id, "late").await.unwrap();
+            match author {
+                Author::IsRemovedBefore => story.remove(ANN, EVE).await,
+                _ => drop(ann.update(id).await.unwrap()),
+            }
+            service.evict(DEE).await;
+            service.stable(id).await;
+            story.finish(&[ANN]).await;
+            story.reconnect().await;
+            sleep(Duration::from_secs(20)).await;
+            story.finish(&[ANN]).await;
+            assert_eq!(is_told(), author == Author::IsRemovedBefore, "{author:?}");
+            if author == Author::Returns {
+                story.finish(&[EVE, ANN]).await;
+            }
+            if author != Author::IsRemovedBefore {
+                story.remove(ANN, EVE).await;
+                story.finish(&[ANN]).await;
+            }
+            let has_post = texts(ann, id).iter().any(|text| text.contains("late"));
+            assert_eq!(
+                (has_post, is_told()),
+                (author == Author::Returns, author != Author::Returns),
+                "{author:?}"
+            );
         });
     }
 }

@@ -146,7 +146,10 @@ impl GroupDriver<'_> {
             let read = || self.transport().read_entries(request.clone());
             let gives_up = |error: &CallError| is_shorter(error) || (may_branch && seq == 0);
             let page = match self.retry_unless(read, gives_up).await {
-                Ok(page) => page,
+                Ok(page) => {
+                    self.inbox().note_admission();
+                    page
+                }
                 Err(error) if error.reason == Some(Reason::CursorMismatch) || is_shorter(&error) => {
                     self.reject_log(&error.message);
                     return Err(error.into());

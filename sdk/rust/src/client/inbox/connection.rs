@@ -63,6 +63,7 @@ impl Inbox<'_> {
 
     pub(super) fn note_inbox_item(&self, item: &WatchInboxResponse) {
         self.note_check_in(item);
+        self.note_admission();
         if item.key_packages.is_none() {
             self.change_connection(|known| known.after_item(item.reach()));
         }

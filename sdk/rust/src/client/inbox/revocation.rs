@@ -20,25 +20,30 @@ impl Inbox<'_> {
     /// A gateway has refused a running client.
     pub(crate) fn note_revocation(&self, refusal: CallError) {
         self.note_signed_out();
-        self.note_response(Some(&refusal));
+        self.set_revoked(true);
         if self.client.revocation().borrow().is_none() {
             self.publish(Update::of(None, UpdateEvent::Revoked(refusal)));
         }
     }
 
-    /// Other errors than a revocation say nothing.
-    pub(crate) fn note_response(&self, error: Option<&CallError>) {
-        let is_revoked = error.is_some();
-        if error.is_none_or(CallError::is_revoked)
-            && self.state.is_revoked.swap(is_revoked, Relaxed) != is_revoked
-        {
+    pub(crate) fn note_refusal(&self, error: &CallError) {
+        if error.is_revoked() {
+            self.set_revoked(true);
+        }
+    }
+
+    /// A gateway has sent data to this device. A stream can open without reaching one.
+    pub(crate) fn note_admission(&self) {
+        self.set_revoked(false);
+    }
+
+    fn set_revoked(&self, is_revoked: bool) {
+        if self.state.is_revoked.swap(is_revoked, Relaxed) != is_revoked {
             // If it cannot be stored, a gateway says it again after the next start.
             _ = self.with_store(|store| store.transaction(|db| account::set_revoked(db, is_revoked)));
-            self.client
-                .group_ids()
-                .iter()
-                .flatten()
-                .for_each(|group| self.client.announce(group, Scope::State));
+            for group in self.client.group_ids().unwrap_or_default() {
+                self.client.announce(&group, Scope::State);
+            }
         }
     }
 }

@@ -98,6 +98,9 @@ pub(crate) fn learn(
     let known = known.unwrap_or_else(|| made.node(me));
     if taken == Taken::NotEntitled {
         let lacks_state = known.verdict.is_none() && !work.states.contains(&entry.parent);
+        if lacks_state {
+            work.note_unverified_removal(id, entry, me)?;
+        }
         work.put_node(known)?;
         // Messages that this client can read may follow it, and must not reach another gateway without it.
         if lacks_state && matches!(entry.content, Content::Application { .. }) {

@@ -95,6 +95,7 @@ pub(crate) fn apply(work: &mut BranchWork<'_>, followed: &Followed, me: &ClientI
     if work.fork.current() != stood_in {
         advance_to_end(work)?;
     }
+    work.report_lost_resends();
     work.settle_late_names(me)
 }
 

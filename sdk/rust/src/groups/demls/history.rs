@@ -163,6 +163,7 @@ impl BranchWork<'_> {
         let is_its_own = !is_original && history::find(self.db, &self.group, &made.own_id())?.is_some();
         let id = if is_its_own { made.own_id() } else { made.message_id() };
         let stored = history::find(self.db, &self.group, &id)?.filter(|_| rank != Rank::UNDECIDED);
+        self.track_resends(made, recorded, is_read || stored.is_some());
         if let Some((Rank::UNDECIDED, number)) = stored {
             self.base.settled.push(number);
         }

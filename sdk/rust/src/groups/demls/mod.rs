@@ -22,6 +22,7 @@ mod predecessors;
 mod process;
 mod readers;
 mod repair;
+mod resends;
 mod roster;
 mod send;
 mod signatures;

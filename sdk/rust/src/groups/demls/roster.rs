@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use group_log::{
     ClientId, Content, EntryId, StateId, flags,
     fork::BranchEntry,
-    merge::{Act, AuthorDevice, Device, Handshake, Outcome, Person, Replica, Seen, Tree},
+    merge::{Act, AuthorDevice, Device, Handshake, Outcome, Person, Replica, Seen, SignedStatement, Tree},
 };
 use openmls::prelude::MlsGroup;
 
@@ -256,6 +256,27 @@ impl BranchWork<'_> {
             && let Some(handshake) = self.read_commit(id, entry)?
         {
             self.queue_handshake(handshake);
+        }
+        Ok(())
+    }
+
+    /// An undecided handshake that the roster lacks may state the removal of another member. The gateway then has this client remove
+    /// them, and an invitation that follows must not count as concurrent.
+    pub(super) fn note_unverified_removal(
+        &mut self,
+        id: EntryId,
+        entry: &BranchEntry,
+        me: &ClientId,
+    ) -> Result<(), Error> {
+        let Some(signed) = SignedStatement::of_handshake(&entry.content).filter(|_| !self.is_queued(&id))
+        else {
+            return Ok(());
+        };
+        let members = self.roster(self.fork.current())?.unwrap_or_default();
+        let is_removed =
+            |person| person != Person::of(me) && signed.statement.acts.contains(&Act::Remove(person));
+        if members.ids().into_iter().filter_map(Person::named).any(is_removed) {
+            self.fork.note_seen([id]);
         }
         Ok(())
     }
