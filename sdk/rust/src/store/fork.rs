@@ -255,7 +255,17 @@ impl ForkRecord {
         let welcome = old.and_then(|old| old.welcome).map(|of| BranchWelcome { is_only_way_in: false, ..of });
         let (seen, unjudged) = old.map(|old| (old.seen.clone(), old.unjudged.clone())).unwrap_or_default();
         let branch_roles = old.map(|old| old.branch_roles.clone()).unwrap_or_default();
-        ForkRecord { next_message, arrivals, welcome, seen, unjudged, branch_roles, ..ForkRecord::default() }
+        let awaited_resends = old.map(|old| old.awaited_resends.clone()).unwrap_or_default();
+        ForkRecord {
+            next_message,
+            arrivals,
+            welcome,
+            seen,
+            unjudged,
+            branch_roles,
+            awaited_resends,
+            ..ForkRecord::default()
+        }
     }
 
     pub(crate) fn seen(&self) -> impl DoubleEndedIterator<Item = EntryId> + '_ {

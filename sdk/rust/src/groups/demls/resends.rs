@@ -4,27 +4,33 @@
 
 use std::collections::BTreeSet;
 
-use group_log::merge::{AuthorDevice, Standing};
+use group_log::{
+    Content,
+    flags::Flags,
+    merge::{AuthorDevice, Standing},
+};
 
 use super::{history::Recorded, process::Made, standing::includes, work::BranchWork};
-use crate::{limits::MAX_AWAITED_RESENDS, model::Place, store::AwaitedResend};
+use crate::{
+    limits::MAX_AWAITED_RESENDS,
+    model::Place,
+    store::{AwaitedResend, Status},
+};
 
 impl BranchWork<'_> {
     /// The log has recorded a message, which this client has or lacks.
     pub(super) fn track_resends(&mut self, made: &Made<'_>, recorded: Recorded, has_it: bool) {
-        let (Some(author), entry) = (made.author, made.first_entry()) else { return };
-        let counts = made.standing != Standing::Banned && recorded.author_device != AuthorDevice::Retired;
-        let awaited = &mut self.fork.awaited_resends;
+        let (Some(author), Content::Application { message }) = (made.author, made.content) else { return };
+        let (entry, awaited) = (made.first_entry().0, &mut self.fork.awaited_resends);
+        let counts = made.standing != Standing::Banned
+            && recorded.author_device != AuthorDevice::Retired
+            && !Flags::of(message).has(Flags::QUIET);
         match made.place {
-            Place::Side { seq, .. } if recorded.is_late && counts && !has_it => {
+            _ if has_it => awaited.retain(|of| of.author.0 != author.as_bytes() || of.entry != entry),
+            // A client resends in order, so the last message stands for all.
+            Place::Side { seq, .. } if recorded.is_late && counts => {
                 awaited.retain(|of| of.author.0 != author.as_bytes());
-                awaited.push(AwaitedResend { author: author.into(), entry: entry.0, seq });
-            }
-            // A client resends in order, and before any new message.
-            _ if !recorded.is_late => {
-                awaited.retain(|of| {
-                    of.author.0 != author.as_bytes() || (of.entry != entry.0 && entry != made.id)
-                });
+                awaited.push(AwaitedResend { author: author.into(), entry, seq });
             }
             _ => {}
         }
@@ -36,7 +42,8 @@ impl BranchWork<'_> {
         if let Some(log) = self.decided_roster().filter(|_| self.follows_roster()) {
             marks.extend(awaited.extract_if(.., |of| !includes(log, &of.author.0)).map(|of| of.seq));
         }
-        marks.extend(awaited.drain(..awaited.len().saturating_sub(MAX_AWAITED_RESENDS)).map(|of| of.seq));
+        let room = if self.record.status == Status::Closed { 0 } else { MAX_AWAITED_RESENDS };
+        marks.extend(awaited.drain(..awaited.len().saturating_sub(room)).map(|of| of.seq));
         self.fork.awaited_resends = awaited;
         marks.into_iter().for_each(|seq| self.tell_missed(seq, seq));
     }
