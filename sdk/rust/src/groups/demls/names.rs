@@ -4,7 +4,7 @@
 
 use group_log::{
     ClientId, EntryId, StateId,
-    merge::{AuthorDevice, Handshake, Purpose, Replica, Standing},
+    merge::{Act, AuthorDevice, Handshake, Person, Purpose, Replica, Standing},
     roles::Roles,
 };
 
@@ -15,9 +15,10 @@ use crate::{
         name::{Judgement, may_name},
         roles,
     },
+    limits::NAME_WINDOW_EPOCHS,
     model::{ExternalJoinReason, Place, ProvisionalName, Roster, SharedName, timeline::Kind},
     store::{
-        Notice,
+        Notice, Status,
         backlogs::{self, Kept},
         branch_entries::KnownEntry,
         changes,
@@ -189,7 +190,8 @@ impl BranchWork<'_> {
         let is_nameless_invitee = self.record.name.is_none() && self.record.has_yet_to_enter_log();
         for ProvisionalName { entry, sender, name } in self.record.provisional_names.clone() {
             let is_recorded = |node: KnownEntry| node.verdict.is_some_and(|of| of.seq <= self.record.seq);
-            if !self.node(&EntryId(entry))?.is_none_or(is_recorded) {
+            let node = self.node(&EntryId(entry))?;
+            if !node.clone().is_none_or(is_recorded) {
                 continue;
             }
             let (before, is_own) = (self.shown_name(), sender.0.is_empty());
@@ -202,11 +204,22 @@ impl BranchWork<'_> {
                     continue;
                 }
                 self.repeat_name(&name);
+            } else if is_own && self.may_have_missed_promotion(node, me) {
+                continue;
             }
             self.take_provisional_name(&EntryId(entry));
             self.notify_reverted(before, if is_own { me.as_bytes() } else { &sender.0 });
         }
         Ok(())
+    }
+
+    /// Whether the gateway may have let an own name count by a permission that this client gets only with its new leaf, or by a repair soon after.
+    fn may_have_missed_promotion(&self, name: Option<KnownEntry>, me: &ClientId) -> bool {
+        let may_lack_it = |log: &Replica| log.may_lack_decision_on(&Act::Promote(Person::of(me)));
+        self.record.status == Status::Waiting
+            || (self.record.epoch < self.record.joined_epoch.saturating_add(NAME_WINDOW_EPOCHS)
+                && name.is_none_or(|name| self.judge_of(&name.parent).is_none())
+                && self.decided_roster().is_some_and(may_lack_it))
     }
 
     /// A member on a branch only is told the valid name when it enters the log.
