@@ -4,11 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use group_log::{
-    Content,
-    flags::Flags,
-    merge::{AuthorDevice, Standing},
-};
+use group_log::merge::{AuthorDevice, Standing};
 
 use super::{history::Recorded, process::Made, standing::includes, work::BranchWork};
 use crate::{
@@ -20,16 +16,17 @@ use crate::{
 impl BranchWork<'_> {
     /// The log has recorded a message, which this client has or lacks.
     pub(super) fn track_resends(&mut self, made: &Made<'_>, recorded: Recorded, has_it: bool) {
-        let (Some(author), Content::Application { message }) = (made.author, made.content) else { return };
+        let Some(author) = made.author else { return };
         let (entry, awaited) = (made.first_entry().0, &mut self.fork.awaited_resends);
-        let counts = made.standing != Standing::Banned
-            && recorded.author_device != AuthorDevice::Retired
-            && !Flags::of(message).has(Flags::QUIET);
+        let counts = made.standing != Standing::Banned && recorded.author_device != AuthorDevice::Retired;
+        let is_of_author = |of: &AwaitedResend| of.author.0 == author.as_bytes();
         match made.place {
-            _ if has_it => awaited.retain(|of| of.author.0 != author.as_bytes() || of.entry != entry),
+            _ if has_it => awaited.retain(|of| !is_of_author(of) || of.entry != entry),
+            // A copy may be that of an earlier message.
+            _ if entry != made.id.0 && awaited.iter().any(is_of_author) => {}
             // A client resends in order, so the last message stands for all.
             Place::Side { seq, .. } if recorded.is_late && counts => {
-                awaited.retain(|of| of.author.0 != author.as_bytes());
+                awaited.retain(|of| !is_of_author(of));
                 awaited.push(AwaitedResend { author: author.into(), entry, seq });
             }
             _ => {}
