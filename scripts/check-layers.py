@@ -11,7 +11,7 @@ ROOT = Path(__file__).resolve().parents[1]
 LAYERS = {
     "sdk/rust/src": "limits runtime text, model, intents transport, store, groups, client, dimls, app, cli main",
     "mls-gateway/src": """
-        limits status wire, grpc mls, attachments error metrics store,
+        limits status wire, grpc mls, attachments metrics store, error,
         cluster identity quota wakeups, admission fanout relay validation, access heartbeat paths, directory readiness catalogue,
         demls dimls revocations, delivery, files waker,
         api relay_api site_admin web, secured server, settings restore, cli, main""",

@@ -290,6 +290,7 @@ impl GatewayError {
 impl From<GatewayError> for StatusBuilder {
     fn from(error: GatewayError) -> StatusBuilder {
         let reason = error.reason();
+        crate::metrics::error(reason_name(reason));
         let builder =
             StatusBuilder::new(code(reason), reason_name(reason), error.to_string()).facts(error.facts());
         match error.retry_after() {

@@ -10,6 +10,8 @@ use service_kit::metrics::{ABSENT, Series};
 use crate::{mls::MessageKind, status::Snapshot};
 
 service_kit::metrics! {
+    CALLS = Counter "concordat_gateway_calls_total", "Calls of authenticated clients, by method";
+    ERRORS = Counter "concordat_gateway_errors_total", "Errors returned over gRPC, by reason";
     SUBMISSIONS = Counter "concordat_gateway_submissions_total", "Submissions by kind and outcome";
     ORDERING_SECONDS = Seconds "concordat_gateway_ordering_seconds", "Time from sending a command to the cluster until its final \
         outcome, including retries";
@@ -94,6 +96,13 @@ pub fn begin() {
     for name in [LOG_MISMATCHES, VALIDATION_REBUILDS, REPORTED, MESH_DROPPED, MESH_SKIPPED] {
         counter!(name).increment(0);
     }
+    counter!(CALLS, "method" => "Submit").increment(0);
+    for reason in ["NO_QUORUM", "UNAUTHENTICATED"] {
+        counter!(ERRORS, "reason" => reason).increment(0);
+    }
+    for why in ["unauthenticated", "revocations_unknown"] {
+        counter!(REFUSALS, "why" => why).increment(0);
+    }
     for cause in ["unreachable", "broken", "no_quorum", "lagging", "mismatch"] {
         counter!(FOLLOW_SWITCHES, "cause" => cause).increment(0);
     }
@@ -144,6 +153,15 @@ pub(crate) fn mode_name(mode: Mode) -> &'static str {
         Mode::Forked => "forked",
         Mode::Reconciling => "reconciling",
     }
+}
+
+/// `path` is that of a public call.
+pub(crate) fn call(path: &'static str) {
+    counter!(CALLS, "method" => path.rsplit('/').next().unwrap_or(path)).increment(1);
+}
+
+pub(crate) fn error(reason: &'static str) {
+    counter!(ERRORS, "reason" => reason).increment(1);
 }
 
 pub(crate) fn submission(kind: MessageKind, outcome: &'static str) {

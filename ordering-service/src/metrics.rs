@@ -25,7 +25,8 @@ service_kit::metrics! {
     CELL_INFO = Gauge "concordat_cell_info", "With regions: 1, labelled with this node's region and cell.";
     SHARD_INFO = Gauge "concordat_shard_info", "With regions: 1 for each data shard of the cluster, labelled with its region and cell.";
     CELL_HAS_QUORUM = Gauge "concordat_cell_has_quorum", "With regions: 1 if this node sees a quorum for every shard of a cell, else 0.";
-    LEADER = Gauge "concordat_raft_leader_node_id", "Node id of a shard's leader as known to this node; 0 if unknown.";
+    MOVING_SHARDS = Gauge "concordat_ordering_moving_shards", "Shards that this node leads, and is moving to another cell.";
+    LEADER = Gauge "concordat_raft_leader_node_id", "Node id of a shard's leader as known to this node; 0 if unknown or without a quorum.";
     TERM = Gauge "concordat_raft_term", "Raft term of a shard.";
     QUORUM_AGE_SECONDS = Gauge "concordat_raft_quorum_age_seconds", "Seconds since this node last confirmed that a shard has a quorum.";
     HAS_QUORUM = Gauge "concordat_raft_has_quorum", "1 if a shard has a reachable quorum and this node applies what it commits, else 0.";
@@ -164,7 +165,8 @@ impl NodeMetrics {
     pub fn quorum(&self, shards: &[ShardQuorum]) {
         for shard in shards {
             let gauge = |name: &'static str| self.shard(name, shard.shard);
-            gauge(LEADER).set(shard.leader_node_id as f64);
+            // Raft remembers a leader until there is another.
+            gauge(LEADER).set(if shard.has_quorum { shard.leader_node_id as f64 } else { 0.0 });
             gauge(TERM).set(shard.term as f64);
             gauge(QUORUM_AGE_SECONDS).set(shard.quorum_age_ms as f64 / 1000.0);
             gauge(HAS_QUORUM).set(if shard.has_quorum { 1.0 } else { 0.0 });

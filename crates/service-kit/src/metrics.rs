@@ -17,6 +17,10 @@ pub(crate) const SECONDS_BUCKETS: &[f64] = &[
     30e-3, 50e-3, 70e-3, 0.1, 0.15, 0.2, 0.35, 0.5, 1.0, 2.0, 5.0, 10.0,
 ];
 
+/// Further bounds for the length of a partition, from 30 seconds to 60 days.
+const PARTITION_BUCKETS: &[f64] =
+    &[30.0, 60.0, 300.0, 900.0, 3600.0, 21_600.0, 86_400.0, 604_800.0, 5_184_000.0];
+
 /// Bucket bounds of histograms whose name ends in `_bytes`: 64 B to 16 MiB.
 pub(crate) const BYTES_BUCKETS: &[f64] =
     &[64.0, 256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262_144.0, 1_048_576.0, 4_194_304.0, 16_777_216.0];
@@ -76,8 +80,10 @@ pub fn recorder() -> Result<PrometheusHandle, RecorderError> {
     if let Some(handle) = &*installed {
         return Ok(handle.clone());
     }
+    let partitions = [SECONDS_BUCKETS, PARTITION_BUCKETS].concat();
     let handle = PrometheusBuilder::new()
         .set_buckets(SECONDS_BUCKETS)
+        .and_then(|b| b.set_buckets_for_metric(Matcher::Suffix("_forked_seconds".into()), &partitions))
         .and_then(|b| b.set_buckets_for_metric(Matcher::Suffix("_bytes".into()), BYTES_BUCKETS))
         .and_then(|b| b.set_buckets_for_metric(Matcher::Suffix("_entries".into()), ENTRIES_BUCKETS))
         .and_then(PrometheusBuilder::install_recorder)
@@ -140,10 +146,12 @@ mod tests {
         metrics::counter!("concordat_test_recorder_total").increment(3);
         metrics::histogram!("concordat_test_latency_seconds").record(60e-6);
         metrics::histogram!("concordat_test_batch_entries").record(3.0);
+        metrics::histogram!("concordat_test_forked_seconds").record(45.0);
         for text in [first.render(), second.render()] {
             assert!(text.contains("concordat_test_recorder_total 3"), "{text}");
             assert!(text.contains("concordat_test_latency_seconds_bucket{le=\"0.0001\"} 1"), "{text}");
             assert!(text.contains("concordat_test_batch_entries_bucket{le=\"4\"} 1"), "{text}");
+            assert!(text.contains("concordat_test_forked_seconds_bucket{le=\"60\"} 1"), "{text}");
         }
     }
 
@@ -168,7 +176,7 @@ mod tests {
 
     #[test]
     fn bucket_bounds_ascend() {
-        for bounds in [SECONDS_BUCKETS, BYTES_BUCKETS, ENTRIES_BUCKETS] {
+        for bounds in [&[SECONDS_BUCKETS, PARTITION_BUCKETS].concat(), BYTES_BUCKETS, ENTRIES_BUCKETS] {
             assert!(bounds.is_sorted_by(|a, b| a < b));
         }
     }

@@ -108,6 +108,7 @@ where
             Ok(principal) => principal,
             Err(error) => return Either::Right(ready(Ok(Status::from(error).into_http()))),
         };
+        metrics::call(&call.path);
         request.extensions_mut().insert(principal.clone());
         let (refuse, refused) = call.is_streaming.then(refusals::channel).unzip();
         let account = Account { call, principal, meter: Arc::clone(&self.admission.meter), refuse };

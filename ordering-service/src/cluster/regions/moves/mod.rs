@@ -29,6 +29,7 @@ use crate::{
     consensus::linearize,
     error::ApiError,
     limits,
+    metrics::MOVING_SHARDS,
     node::{Node, disk_pressure},
     raft::{
         shard::{MemberChange, Shard, SharedShard},
@@ -98,6 +99,7 @@ pub(crate) async fn run(node: Arc<Node>, stop: CancellationToken) {
         loop {
             let moving = moving(&node).map(|listed| listed.shard);
             let shard = moving.and_then(|id| node.shard(id).ok()).filter(|shard| leads(&node, shard));
+            node.metrics.node(MOVING_SHARDS).set(u8::from(shard.is_some()));
             let waits_for = match shard {
                 Some(shard) => take_step(&node, shard).await.unwrap_or_else(|error| Some(error.to_string())),
                 None => None,
