@@ -857,3 +857,114 @@ tests:
               summary: Gateway unforked has branches that are not recorded in the log
               description: The gateway reaches a quorum, but the branches of 1 groups have not been reconciled for 15 minutes.
               runbook: docs/operate/alerts.md#concordatreconciliationstuck
+  - name: silent gateways page, unless they are at a site that the main Prometheus scrapes
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="nodes",shard="1"}', values: '1x20' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="shore",instance="a",pod="a"}', values: '0 0 stale' }
+      - { series: 'up{namespace="n",job="shore",instance="a",pod="a"}', values: '1 1 0x20' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="ship"}', values: '0 0 stale' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="ship"}', values: '1 1 stale' }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: ConcordatGatewaysSilent, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: ConcordatGatewaysSilent
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: shore }
+            exp_annotations:
+              summary: No gateway of shore reports metrics
+              description: The gateways are down, hung or not being scraped. Their clients can neither send nor read.
+              runbook: docs/operate/alerts.md#concordatgatewayssilent
+      - { eval_time: 6m, alertname: ConcordatGatewayDown, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: ConcordatGatewayDown
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: shore, instance: a, pod: a }
+            exp_annotations:
+              summary: Gateway a does not respond
+              description: The process is down or hung. Clients that cannot change to another gateway are not served.
+              runbook: docs/operate/alerts.md#concordatgatewaydown
+  - name: a site's own Prometheus pages for its silent gateways
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_groups{namespace="n",job="ship"}', values: '0 0 stale' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="ship"}', values: '0 0 stale' }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ConcordatGatewaysSilent
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: ship }
+            exp_annotations:
+              summary: No gateway of ship reports metrics
+              description: The gateways are down, hung or not being scraped. Their clients can neither send nor read.
+              runbook: docs/operate/alerts.md#concordatgatewayssilent
+  - name: refused calls page only once the last client has lost its stream
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_access_refusals_total{namespace="n",pod="a",why="unauthenticated"}', values: '0+60x40' }
+      - { series: 'concordat_gateway_calls_total{namespace="n",pod="a",method="Submit"}', values: '7x40' }
+      - { series: 'concordat_gateway_subscriptions{namespace="n",pod="a"}', values: '1x20 0x20' }
+      - { series: 'concordat_gateway_access_refusals_total{namespace="n",pod="busy",why="unauthenticated"}', values: '0+60x40' }
+      - { series: 'concordat_gateway_calls_total{namespace="n",pod="busy",method="Submit"}', values: '0+600x40' }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: ConcordatManyCallsRefused
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, pod: a }
+            exp_annotations:
+              summary: Gateway a cannot authenticate most calls
+              description: Either new tokens are refused while older ones still work, or somebody keeps calling without a valid token.
+              runbook: docs/operate/alerts.md#concordatmanycallsrefused
+      - { eval_time: 20m, alertname: ConcordatAllClientsRefused, exp_alerts: [] }
+      - eval_time: 35m
+        alertname: ConcordatAllClientsRefused
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, pod: a }
+            exp_annotations:
+              summary: Gateway a refuses every client
+              description: No call is authenticated, and no client is connected. Check the token keys first.
+              runbook: docs/operate/alerts.md#concordatallclientsrefused
+  - name: failing attachments and pushes are normal at a disconnected site
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_attachment_requests_total{namespace="n",pod="a",result="STORE_UNAVAILABLE"}', values: '0+3x30' }
+      - { series: 'concordat_gateway_attachment_requests_total{namespace="n",pod="a",result="OK"}', values: '0+1x30' }
+      - { series: 'concordat_gateway_wakeups_total{namespace="n",pod="a",outcome="failed"}', values: '0+3x30' }
+      - { series: 'concordat_gateway_wakeups_total{namespace="n",pod="a",outcome="posted"}', values: '0+1x30' }
+      - { series: 'concordat_gateway_attachment_requests_total{namespace="n",pod="ship",result="STORE_UNAVAILABLE"}', values: '0+3x30' }
+      - { series: 'concordat_gateway_attachment_requests_total{namespace="n",pod="ship",result="OK"}', values: '0+1x30' }
+      - { series: 'concordat_gateway_wakeups_total{namespace="n",pod="ship",outcome="failed"}', values: '0+3x30' }
+      - { series: 'concordat_gateway_wakeups_total{namespace="n",pod="ship",outcome="posted"}', values: '0+1x30' }
+      - { series: 'concordat_gateway_line_up{namespace="n",pod="ship"}', values: '0x30' }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: ConcordatAttachmentStoreFailing
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, pod: a }
+            exp_annotations:
+              summary: The attachment store of gateway a is failing
+              description: Most uploads and downloads fail. Posts with files wait, and so do later messages of their senders.
+              runbook: docs/operate/alerts.md#concordatattachmentstorefailing
+      - eval_time: 20m
+        alertname: ConcordatPushesFail
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, pod: a }
+            exp_annotations:
+              summary: Most push notifications of gateway a fail
+              description: Closed apps are not woken. No messages are lost.
+              runbook: docs/operate/alerts.md#concordatpushesfail
+  - name: a long move is stalled only once no data flow
+    interval: 1m
+    input_series:
+      - { series: 'concordat_ordering_moving_shards{namespace="n",instance="a",node_id="1"}', values: '1x60' }
+      - { series: 'concordat_storage_snapshot_bytes_total{namespace="n",instance="a",shard="1",direction="sent"}', values: '0+9x30 270x30' }
+    alert_rule_test:
+      - { eval_time: 30m, alertname: ConcordatMoveStalled, exp_alerts: [] }
+      - eval_time: 55m
+        alertname: ConcordatMoveStalled
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, instance: a, node_id: "1" }
+            exp_annotations:
+              summary: A shard is not getting to its new cell
+              description: Node 1 leads it, and has sent no data for 15 minutes. `admin status` shows what the move waits for.
+              runbook: docs/operate/alerts.md#concordatmovestalled

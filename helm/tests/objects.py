@@ -311,7 +311,7 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
             expected = json.dumps(alerts["groups"]).replace("> 26 * 3600", "> 170 * 3600").replace('"26h"', '"170h"')
             check(expected.count("170") == 2 and o["spec"]["groups"] == json.loads(expected), at + "the alerts are not those of alerts/concordat.yaml")
         if o["kind"] == "ConfigMap" and o["metadata"]["name"].endswith("-dashboards"):
-            check(len(o["data"]) == 5, at + "expected five dashboards")
+            check(len(o["data"]) == 6, at + "expected six dashboards")
             for text in o["data"].values():
                 check(json.loads(text)["panels"], at + "a dashboard without panels")
 

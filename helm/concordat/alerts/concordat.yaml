@@ -195,6 +195,16 @@ groups:
           summary: Cell {{ $labels.cell }} has no shards
           description: Its nodes have joined, but store no groups. A region without shards rejects new groups with NO_QUORUM.
           runbook: docs/operate/alerts.md#concordatcellwithoutshards
+      - alert: ConcordatMoveStalled
+        expr: |
+          concordat_ordering_moving_shards > 0
+            unless on (namespace, job, instance) rate(concordat_storage_snapshot_bytes_total{direction="sent"}[5m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A shard is not getting to its new cell
+          description: Node {{ $labels.node_id }} leads it, and has sent no data for 15 minutes. `admin status` shows what the move waits for.
+          runbook: docs/operate/alerts.md#concordatmovestalled
       - alert: ConcordatGatewayTooOld
         # Older gateways are harmless until the cluster has a catalogue.
         expr: max by (namespace, job) (concordat_ordering_older_gateways and on (namespace, job, node_id) concordat_cell_info) > 0
@@ -207,6 +217,47 @@ groups:
   # Only sites (gateways with --away-days) export concordat_gateway_line_up. For them a missing quorum and open branches are normal.
   - name: concordat-gateway
     rules:
+      - alert: ConcordatGatewaysSilent
+        # A Prometheus that scrapes nodes is not at a disconnected site, and cannot tell its silence from a cut uplink.
+        expr: |
+          group by (namespace, job) (present_over_time(concordat_gateway_groups[1d])) unless group by (namespace, job) (concordat_gateway_groups)
+            unless (group by (namespace, job) (present_over_time(concordat_gateway_line_up[1d])) and on () concordat_raft_has_quorum)
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: No gateway of {{ $labels.job }} reports metrics
+          description: The gateways are down, hung or not being scraped. Their clients can neither send nor read.
+          runbook: docs/operate/alerts.md#concordatgatewayssilent
+      - alert: ConcordatGatewayDown
+        expr: |
+          up == 0 and on (namespace, job, instance) present_over_time(concordat_gateway_groups[1d])
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Gateway {{ $labels.pod }} does not respond
+          description: The process is down or hung. Clients that cannot change to another gateway are not served.
+          runbook: docs/operate/alerts.md#concordatgatewaydown
+      - alert: ConcordatAllClientsRefused
+        expr: |
+          sum by (namespace, job, pod) (rate(concordat_gateway_access_refusals_total{why=~"unauthenticated|revocations_unknown"}[5m])) > 0.1
+            unless sum by (namespace, job, pod) (rate(concordat_gateway_calls_total[5m])) > 0
+            unless sum by (namespace, job, pod) (concordat_gateway_subscriptions) > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: Gateway {{ $labels.pod }} refuses every client
+          description: No call is authenticated, and no client is connected. Check the token keys first.
+          runbook: docs/operate/alerts.md#concordatallclientsrefused
+      - alert: ConcordatManyCallsRefused
+        expr: |
+          (sum by (namespace, job, pod) (rate(concordat_gateway_access_refusals_total{why=~"unauthenticated|revocations_unknown"}[5m])) > 0.1)
+            > sum by (namespace, job, pod) (rate(concordat_gateway_calls_total[5m]))
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Gateway {{ $labels.pod }} cannot authenticate most calls
+          description: Either new tokens are refused while older ones still work, or somebody keeps calling without a valid token.
+          runbook: docs/operate/alerts.md#concordatmanycallsrefused
       - alert: ConcordatGatewayUnavailable
         # Only the shards of the gateway's own region. Shard 0, the directory, is in the region of main/1.
         expr: |
@@ -298,6 +349,29 @@ groups:
           summary: The attachment store of gateway {{ $labels.pod }} is full or nearly full
           description: A full store refuses uploads. Messages are not affected.
           runbook: docs/operate/alerts.md#concordatattachmentstorefull
+      - alert: ConcordatAttachmentStoreFailing
+        expr: |
+          sum by (namespace, job, pod) (rate(concordat_gateway_attachment_requests_total{result="STORE_UNAVAILABLE"}[5m]))
+            > sum by (namespace, job, pod) (rate(concordat_gateway_attachment_requests_total{result="OK"}[5m]))
+            unless on (namespace, job, pod) concordat_gateway_line_up == 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: The attachment store of gateway {{ $labels.pod }} is failing
+          description: Most uploads and downloads fail. Posts with files wait, and so do later messages of their senders.
+          runbook: docs/operate/alerts.md#concordatattachmentstorefailing
+      - alert: ConcordatPushesFail
+        # Clients choose their endpoints, so one of them could make this page.
+        expr: |
+          sum by (namespace, job, pod) (rate(concordat_gateway_wakeups_total{outcome!~"posted|gone"}[10m]))
+            > sum by (namespace, job, pod) (rate(concordat_gateway_wakeups_total{outcome="posted"}[10m]))
+            unless on (namespace, job, pod) concordat_gateway_line_up == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Most push notifications of gateway {{ $labels.pod }} fail
+          description: Closed apps are not woken. No messages are lost.
+          runbook: docs/operate/alerts.md#concordatpushesfail
       - alert: ConcordatForeignNode
         expr: concordat_gateway_foreign_nodes > 0
         for: 2m

@@ -41,6 +41,11 @@ impl Metrics {
         })
     }
 
+    /// Each sample's name and labels as written, with its value.
+    pub fn samples(&self) -> impl Iterator<Item = (&str, f64)> {
+        self.samples.iter().map(|(sample, value)| (sample.as_str(), *value))
+    }
+
     /// The names of all metrics, without labels.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.samples.keys().map(|sample| sample.split('{').next().unwrap_or(sample))

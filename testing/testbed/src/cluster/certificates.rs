@@ -23,6 +23,8 @@ use crate::limits::CERTIFICATE_LOOK_INTERVAL;
 const DOMAIN: &str = "testbed.concordat";
 /// Nothing of a test goes on for so long.
 const LIFETIME_DAYS: u32 = 1;
+/// A chain expires with its CA, and a test may renew the certificates for longer.
+const AUTHORITY_DAYS: u32 = 365;
 
 /// There are no certificates.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +67,7 @@ impl Certificates {
     /// A new CA, whose certificates go to `dir`.
     pub(super) fn create(dir: PathBuf) -> Result<Arc<Self>, CertificatesError> {
         fs::create_dir_all(&dir)?;
-        let authority = Authority::new(DOMAIN, Lifetime::days(LIFETIME_DAYS))?;
+        let authority = Authority::new(DOMAIN, Lifetime::days(AUTHORITY_DAYS))?;
         let bundle = authority.certificate().to_owned();
         let state = State { authority, bundle, issued: BTreeMap::new(), callers: BTreeMap::new() };
         let tokens = Arc::new(Tokens::create(&dir)?);
@@ -139,7 +141,7 @@ impl Certificates {
     pub async fn begin_new_authority(&self) -> Result<(), CertificatesError> {
         let known = {
             let mut state = self.state.lock();
-            state.authority = Authority::new(DOMAIN, Lifetime::days(LIFETIME_DAYS))?;
+            state.authority = Authority::new(DOMAIN, Lifetime::days(AUTHORITY_DAYS))?;
             state.bundle = format!("{}{}", state.bundle, state.authority.certificate());
             self.publish(&state)?
         };

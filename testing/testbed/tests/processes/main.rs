@@ -18,6 +18,7 @@ mod membership;
 mod metrics;
 mod newcomers;
 mod operator;
+mod outages;
 mod placement;
 mod references;
 mod regions;

@@ -5,7 +5,7 @@ mod operator;
 mod outage;
 mod people;
 #[path = "../../../../integration/tests/gateway/support/push.rs"]
-mod push;
+pub mod push;
 mod recovery;
 mod site;
 mod world;
