@@ -170,7 +170,7 @@ fn a_late_post_arrives_or_is_reported_as_missed_once_its_author_is_out() {
             story.members[EVE].send(id, "late").await.unwrap();
             match author {
                 Author::IsRemovedBefore => story.remove(ANN, EVE).await,
-                _ => drop(ann.update(id).await.unwrap()),
+                _ => _ = ann.update(id).await.unwrap(),
             }
             service.evict(DEE).await;
             service.stable(id).await;

@@ -76,7 +76,7 @@ impl Day {
         for gateway in self.cluster.gateways().iter().filter(|gateway| gateway.service().is_running()) {
             until_all(gateway.service(), "concordat_gateway_shard_mode", |mode| mode == 1.0).await;
         }
-        let commit = async { drop(self.ann.update(&self.group).await.unwrap()) };
+        let commit = async { _ = self.ann.update(&self.group).await.unwrap() };
         self.history.record(&self.cluster, minutes, commit).await;
     }
 
