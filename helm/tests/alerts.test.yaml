@@ -862,7 +862,7 @@ tests:
     input_series:
       - { series: 'concordat_raft_has_quorum{namespace="n",job="nodes",shard="1"}', values: '1x20' }
       - { series: 'concordat_gateway_groups{namespace="n",job="shore",instance="a",pod="a"}', values: '0 0 stale' }
-      - { series: 'up{namespace="n",job="shore",instance="a",pod="a"}', values: '1 1 0x20' }
+      - { series: 'up{namespace="n",job="shore",instance="new",pod="a"}', values: '1 1 0x20' }
       - { series: 'concordat_gateway_groups{namespace="n",job="ship"}', values: '0 0 stale' }
       - { series: 'concordat_gateway_line_up{namespace="n",job="ship"}', values: '1 1 stale' }
     alert_rule_test:
@@ -879,7 +879,7 @@ tests:
       - eval_time: 8m
         alertname: ConcordatGatewayDown
         exp_alerts:
-          - exp_labels: { severity: warning, namespace: n, job: shore, instance: a, pod: a }
+          - exp_labels: { severity: warning, namespace: n, job: shore, instance: new, pod: a }
             exp_annotations:
               summary: Gateway a does not respond
               description: The process is down or hung. Clients that cannot change to another gateway are not served.
@@ -940,10 +940,10 @@ tests:
       - eval_time: 20m
         alertname: ConcordatAttachmentStoreFailing
         exp_alerts:
-          - exp_labels: { severity: critical, namespace: n, pod: a }
+          - exp_labels: { severity: warning, namespace: n, pod: a }
             exp_annotations:
               summary: The attachment store of gateway a is failing
-              description: Most uploads and downloads fail. Posts with files wait, and so do later messages of their senders.
+              description: Most uploads and downloads fail. Posts with files fail, and can be retried. Other messages are sent.
               runbook: docs/operate/alerts.md#concordatattachmentstorefailing
       - eval_time: 20m
         alertname: ConcordatPushesFail
@@ -966,5 +966,5 @@ tests:
           - exp_labels: { severity: warning, namespace: n, instance: a, node_id: "1" }
             exp_annotations:
               summary: A shard is not getting to its new cell
-              description: Node 1 leads it, and has sent no data for 15 minutes. `admin status` shows what the move waits for.
+              description: Node 1 leads it, and has sent no data for 15 minutes. `admin health` shows what the move waits for.
               runbook: docs/operate/alerts.md#concordatmovestalled

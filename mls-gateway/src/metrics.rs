@@ -156,8 +156,8 @@ pub(crate) fn mode_name(mode: Mode) -> &'static str {
 }
 
 /// `path` is that of a public call.
-pub(crate) fn call(path: &'static str) {
-    counter!(CALLS, "method" => path.rsplit('/').next().unwrap_or(path)).increment(1);
+pub(crate) fn calls(path: &'static str) -> Counter {
+    counter!(CALLS, "method" => path.rsplit('/').next().unwrap_or(path))
 }
 
 pub(crate) fn error(reason: &'static str) {

@@ -203,7 +203,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A shard is not getting to its new cell
-          description: Node {{ $labels.node_id }} leads it, and has sent no data for 15 minutes. `admin status` shows what the move waits for.
+          description: Node {{ $labels.node_id }} leads it, and has sent no data for 15 minutes. `admin health` shows what the move waits for.
           runbook: docs/operate/alerts.md#concordatmovestalled
       - alert: ConcordatGatewayTooOld
         # Older gateways are harmless until the cluster has a catalogue.
@@ -230,7 +230,7 @@ groups:
           runbook: docs/operate/alerts.md#concordatgatewayssilent
       - alert: ConcordatGatewayDown
         expr: |
-          up == 0 and on (namespace, job, instance) present_over_time(concordat_gateway_groups[1d])
+          up == 0 and on (namespace, job, pod) present_over_time(concordat_gateway_groups[1d])
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -350,15 +350,16 @@ groups:
           description: A full store refuses uploads. Messages are not affected.
           runbook: docs/operate/alerts.md#concordatattachmentstorefull
       - alert: ConcordatAttachmentStoreFailing
+        # At a quiet gateway, one reader of a damaged file could make this page.
         expr: |
           sum by (namespace, job, pod) (rate(concordat_gateway_attachment_requests_total{result="STORE_UNAVAILABLE"}[5m]))
             > sum by (namespace, job, pod) (rate(concordat_gateway_attachment_requests_total{result="OK"}[5m]))
             unless on (namespace, job, pod) concordat_gateway_line_up == 0
         for: 10m
-        labels: { severity: critical }
+        labels: { severity: warning }
         annotations:
           summary: The attachment store of gateway {{ $labels.pod }} is failing
-          description: Most uploads and downloads fail. Posts with files wait, and so do later messages of their senders.
+          description: Most uploads and downloads fail. Posts with files fail, and can be retried. Other messages are sent.
           runbook: docs/operate/alerts.md#concordatattachmentstorefailing
       - alert: ConcordatPushesFail
         # Clients choose their endpoints, so one of them could make this page.

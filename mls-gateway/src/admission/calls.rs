@@ -1,6 +1,6 @@
 //! The limits of each public call, joined with the descriptors of its request.
 
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use concordat_proto::{FILE_DESCRIPTOR_SET, log::v1::Reason};
 use foldhash::HashMap;
@@ -144,6 +144,7 @@ pub struct Call {
     pub is_streaming: bool,
     pub(super) traffic: Traffic,
     pub(super) request: MessageType,
+    pub(super) counter: OnceLock<metrics::Counter>,
 }
 
 /// The fields of a message that hold other messages or are repeated. No request contains its own type, so this is a finite tree.
@@ -180,10 +181,8 @@ static BY_PATH: LazyLock<HashMap<String, Call>> = LazyLock::new(|| {
         let row = CALLS.iter().find(|(of, ..)| *of == name);
         let (message_bytes, traffic) = row.map_or((SMALL, Writes), |(_, bytes, traffic)| (*bytes, *traffic));
         let (path, request) = (format!("/{PACKAGE}.{name}"), message_type(&types, method.input_type()));
-        (
-            path.clone(),
-            Call { path, message_bytes, is_streaming: method.client_streaming(), traffic, request },
-        )
+        let (is_streaming, counter) = (method.client_streaming(), OnceLock::new());
+        (path.clone(), Call { path, message_bytes, is_streaming, traffic, request, counter })
     });
     calls.collect()
 });

@@ -108,7 +108,7 @@ where
             Ok(principal) => principal,
             Err(error) => return Either::Right(ready(Ok(Status::from(error).into_http()))),
         };
-        metrics::call(&call.path);
+        call.counter.get_or_init(|| metrics::calls(&call.path)).increment(1);
         request.extensions_mut().insert(principal.clone());
         let (refuse, refused) = call.is_streaming.then(refusals::channel).unzip();
         let account = Account { call, principal, meter: Arc::clone(&self.admission.meter), refuse };

@@ -92,7 +92,7 @@ impl MeshGateway {
     /// Starts serving. Needs nobody else.
     pub fn start(parts: MeshParts) -> Result<Self, StartError> {
         let recorder = recorder()?;
-        service_kit::metrics::describe(metrics::DESCRIPTIONS);
+        metrics::begin();
         service_kit::tls::describe();
         let mut tasks = Vec::new();
         let data_dir = parts.dimls.data_dir.clone();

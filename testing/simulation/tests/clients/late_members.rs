@@ -154,22 +154,29 @@ fn an_invitee_is_told_a_name_that_its_absent_inviter_has_never_read() {
 }
 
 #[test]
-fn a_late_post_arrives_or_is_reported_as_missed_once_its_author_is_out() {
+fn a_late_post_arrives_or_is_reported_as_missed_once_it_no_longer_can() {
     #[derive(Debug, PartialEq)]
-    enum Author {
-        Returns,
-        IsRemovedBefore,
-        IsRemovedAfterwards,
+    enum Then {
+        AuthorWasRemoved,
+        AuthorReturns,
+        AuthorIsRemoved,
+        ReaderRejoinsAndAuthorIsRemoved,
+        GroupIsClosed,
     }
-    for author in [Author::Returns, Author::IsRemovedBefore, Author::IsRemovedAfterwards] {
+    use Then::*;
+    for then in
+        [AuthorWasRemoved, AuthorReturns, AuthorIsRemoved, ReaderRejoinsAndAuthorIsRemoved, GroupIsClosed]
+    {
         simulate_with_a_site(async |service| {
             let story = begin(service, &NAMES[..BOB], &[]).await;
             let (id, ann) = (&story.id, &story.members[ANN]);
-            let is_told =
-                || ann.notices(id).unwrap().iter().any(|of| matches!(of, Notice::EntriesMissed { .. }));
+            let reports = || {
+                let notices = ann.notices(id).unwrap();
+                notices.iter().filter(|of| matches!(of, Notice::EntriesMissed { .. })).count()
+            };
             story.members[EVE].send(id, "late").await.unwrap();
-            match author {
-                Author::IsRemovedBefore => story.remove(ANN, EVE).await,
+            match then {
+                AuthorWasRemoved => story.remove(ANN, EVE).await,
                 _ => _ = ann.update(id).await.unwrap(),
             }
             service.evict(DEE).await;
@@ -178,19 +185,23 @@ fn a_late_post_arrives_or_is_reported_as_missed_once_its_author_is_out() {
             story.reconnect().await;
             sleep(Duration::from_secs(20)).await;
             story.finish(&[ANN]).await;
-            assert_eq!(is_told(), author == Author::IsRemovedBefore, "{author:?}");
-            if author == Author::Returns {
-                story.finish(&[EVE, ANN]).await;
+            assert_eq!(reports(), usize::from(then == AuthorWasRemoved), "{then:?}");
+            match then {
+                AuthorReturns => story.finish(&[EVE, ANN]).await,
+                ReaderRejoinsAndAuthorIsRemoved => ann.rejoin(id).await.unwrap(),
+                _ => {}
             }
-            if author != Author::IsRemovedBefore {
-                story.remove(ANN, EVE).await;
-                story.finish(&[ANN]).await;
+            match then {
+                AuthorWasRemoved => {}
+                GroupIsClosed => ann.close_group(id).await.unwrap(),
+                _ => story.remove(ANN, EVE).await,
             }
+            _ = ann.sync(id).await;
             let has_post = texts(ann, id).iter().any(|text| text.contains("late"));
             assert_eq!(
-                (has_post, is_told()),
-                (author == Author::Returns, author != Author::Returns),
-                "{author:?}"
+                (has_post, reports()),
+                (then == AuthorReturns, usize::from(then != AuthorReturns)),
+                "{then:?}"
             );
         });
     }

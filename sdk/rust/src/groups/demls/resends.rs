@@ -1,17 +1,13 @@
 //! Late messages that this client cannot decrypt. Only their authors can send them again.
 //!
-//! Invariant: each of them arrives, or is reported as missed once its author is out of the group.
+//! Invariant: each of them arrives, or is reported as missed once its author or this client is out of the group.
 
 use std::collections::BTreeSet;
 
 use group_log::merge::{AuthorDevice, Standing};
 
 use super::{history::Recorded, process::Made, standing::includes, work::BranchWork};
-use crate::{
-    limits::MAX_AWAITED_RESENDS,
-    model::Place,
-    store::{AwaitedResend, Status},
-};
+use crate::{limits::MAX_AWAITED_RESENDS, model::Place, store::AwaitedResend};
 
 impl BranchWork<'_> {
     /// The log has recorded a message, which this client has or lacks.
@@ -33,13 +29,13 @@ impl BranchWork<'_> {
         }
     }
 
-    /// Reports the marks with messages whose authors can no longer send.
+    /// Reports the marks with messages that can no longer arrive.
     pub(super) fn report_lost_resends(&mut self) {
         let (mut awaited, mut marks) = (std::mem::take(&mut self.fork.awaited_resends), BTreeSet::new());
         if let Some(log) = self.decided_roster().filter(|_| self.follows_roster()) {
             marks.extend(awaited.extract_if(.., |of| !includes(log, &of.author.0)).map(|of| of.seq));
         }
-        let room = if self.record.status == Status::Closed { 0 } else { MAX_AWAITED_RESENDS };
+        let room = if self.record.has_ended() { 0 } else { MAX_AWAITED_RESENDS };
         marks.extend(awaited.drain(..awaited.len().saturating_sub(room)).map(|of| of.seq));
         self.fork.awaited_resends = awaited;
         marks.into_iter().for_each(|seq| self.tell_missed(seq, seq));

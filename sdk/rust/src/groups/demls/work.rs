@@ -385,6 +385,7 @@ impl<'a> BranchWork<'a> {
                 Rank::after(self.record.last_number()),
             )?;
             self.note_failed(own, &Unsent::NotMember);
+            self.report_lost_resends();
         }
         self.fork.owed.clear();
         if !self.record.moves_to_new_leaf() {

@@ -174,7 +174,8 @@ async fn a_replica_without_progress_warns() {
     let day = Day::of(options).await;
     links.split(&[&["a", "b"], &["c"]], Cut::Stall).unwrap();
     until_all(day.cluster.node(3).service(), HAS_QUORUM, |value| value == 0.0).await;
-    until_all(day.cluster.node(1).service(), HAS_QUORUM, |value| value == 1.0).await;
+    let is_reachable = |leader| leader == 1.0 || leader == 2.0;
+    until_all(day.cluster.node(1).service(), "concordat_raft_leader_node_id", is_reachable).await;
     until_all(day.cluster.gateways()[0].service(), "concordat_gateway_shard_mode", |mode| mode == 1.0).await;
     day.suffer("A replica makes no progress", (0, "> 0"), async {}).await;
 }
@@ -221,7 +222,7 @@ async fn tokens_of_an_unknown_key_page() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failing_attachment_store_pages() {
+async fn a_failing_attachment_store_warns() {
     let day = Day::of(at_sites(&["a"], &[]).0).await;
     let gateway = &day.cluster.gateways()[0];
     let (caller, folder) =
@@ -321,7 +322,7 @@ async fn a_disconnected_site_pages_nobody_and_shows_its_branches() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_overview_has_data_for_a_healthy_cluster_and_none_for_a_dead_one() {
     let mut day = Day::of(at_sites(&["a"], &[]).0).await;
-    let status = ["Calls authenticated", "Groups on branches", "Certificates expire in", "Quorum by shard"];
+    let status = ["Calls authenticated", "Groups on branches", "Certificates expire in"];
     let load = ["Calls", "Commit latency by site", "Processor", "Memory", "Free disk"];
     let queries = Vec::from_iter(status.iter().chain(&load).flat_map(|panel| queries_of(panel)));
     queries.iter().for_each(|query| day.history.expect(format!("({query}) >= 0"), true));
@@ -329,5 +330,8 @@ async fn the_overview_has_data_for_a_healthy_cluster_and_none_for_a_dead_one() {
     day.cluster.gateways()[0].service().kill().await.unwrap();
     day.history.record(&day.cluster, 5, async {}).await;
     queries.into_iter().for_each(|query| day.history.expect(query, false));
+    for panel in ["Live nodes", "Live gateways", "Quorum by shard"] {
+        day.history.expect(format!("max({}) == 0", queries_of(panel)[0]), true);
+    }
     day.history.check();
 }
