@@ -1,5 +1,5 @@
 // The way to a gateway: who calls, and how long is waited.
-import type { Interceptor } from "@connectrpc/connect"
+import { Code, ConnectError, type Interceptor } from "@connectrpc/connect"
 import { toBytes } from "./bytes.js"
 
 /** A JWT, or a function that returns a valid one for every call. */
@@ -16,12 +16,19 @@ export async function credentials(id: string | Uint8Array, token: Token | undefi
   return { authorization: `Bearer ${(typeof token === "string" ? token : await token()).trim()}` }
 }
 
+/** Connect gives a response that is not gRPC the message `HTTP 404`, and takes that one for a gateway that lacks the call. */
+function explainProxy(error: unknown): never {
+  if (!(error instanceof ConnectError && /^(HTTP \d+$|unsupported content type)/.test(error.rawMessage))) throw error
+  const code = error.code === Code.Unauthenticated || error.code === Code.PermissionDenied ? error.code : Code.Unavailable
+  throw new ConnectError(`a proxy has answered with ${error.rawMessage}, so check its route to the gateway`, code, error.metadata)
+}
+
 /** Names the client in every call. */
 export function identify(id: string | Uint8Array, token: Token | undefined): Interceptor {
   const bytes = toBytes(id)
   return (next) => async (request) => {
     for (const [name, value] of Object.entries(await credentials(bytes, token))) request.header.set(name, value)
-    return next(request)
+    return next(request).catch(explainProxy)
   }
 }
 

@@ -7,8 +7,11 @@ use std::{
 };
 
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
-use http::{HeaderValue, Request, Response, header::AUTHORIZATION};
-use tonic::{Status, body::Body, codegen::Service};
+use http::{
+    HeaderMap, HeaderValue, Request, Response, StatusCode,
+    header::{AUTHORIZATION, CONTENT_TYPE},
+};
+use tonic::{Code, Status, body::Body, codegen::Service};
 use zeroize::Zeroizing;
 
 use super::switch::Switch;
@@ -98,13 +101,53 @@ impl Service<Request<Body>> for Channel {
             if let Some(token) = token {
                 request.headers_mut().insert(AUTHORIZATION, token.header().await?);
             }
-            inner.call(request).await
+            let expects_grpc = is_grpc(request.headers());
+            let response = inner.call(request).await?;
+            proxy_error(&response).filter(|_| expects_grpc).map_or(Ok(response), Err)
         })
     }
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|of| of.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// The error for a response that is not gRPC. tonic would decode its body, or take a 404 for a gateway that lacks the call.
+fn proxy_error<B>(response: &Response<B>) -> Option<Status> {
+    let (status, headers) = (response.status(), response.headers());
+    let code = match status {
+        _ if headers.contains_key("grpc-status") => return None,
+        StatusCode::OK if is_grpc(headers) => return None,
+        StatusCode::UNAUTHORIZED => Code::Unauthenticated,
+        StatusCode::FORBIDDEN => Code::PermissionDenied,
+        _ => Code::Unavailable,
+    };
+    Some(Status::new(code, format!("a proxy has answered HTTP {status}, so check its route to the gateway")))
 }
 
 impl fmt::Debug for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.inner.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(status: u16, header: (&str, &str)) -> Option<Status> {
+        proxy_error(&Response::builder().status(status).header(header.0, header.1).body(()).unwrap())
+    }
+
+    #[test]
+    fn a_response_that_is_not_grpc_names_its_status_and_says_nothing_about_the_gateway() {
+        for status in [200, 301, 400, 404, 413, 429, 500, 502, 503] {
+            let error = answer(status, ("content-type", "text/html")).unwrap();
+            assert_eq!(error.code(), Code::Unavailable, "{status}");
+            assert!(error.message().contains(&format!("HTTP {status}")), "{error}");
+        }
+        assert_eq!(answer(401, ("content-type", "text/html")).unwrap().code(), Code::Unauthenticated);
+        assert!(answer(200, ("content-type", "application/grpc+proto")).is_none());
+        assert!(answer(200, ("grpc-status", "12")).is_none());
     }
 }
