@@ -293,7 +293,11 @@ impl<'h> Crew<'h> {
         // A device that is still leaving only keeps its request, which may or may not outlast a new invitation.
         let Device { has_left, was_told_to_leave, .. } = self.devices[author.0];
         let is_repeated = change == Change::Leave && has_left && !was_told_to_leave;
-        self.ledger.record(author, place, change, answer.is_some() && !is_repeated);
+        // A device that has joined elsewhere cannot read this gateway's branch, so to it the invitee may be a member already.
+        let may_be_needless = matches!(change, Change::Invite(_))
+            && self.devices[author.0].has_moved
+            && self.ledger.may_be_unknown_at(author, place);
+        self.ledger.record(author, place, change, answer.is_some() && !is_repeated && !may_be_needless);
         self.devices[author.0].has_left |= change == Change::Leave;
         if let Register::Device(retired) = register {
             self.close(retired).await;

@@ -189,6 +189,13 @@ impl GroupDriver<'_> {
                 self.find_removed()?;
                 Err(error)
             }
+            // An earlier attempt was superseded, and this device or its person has been removed since.
+            Err(Error::Call(refusal))
+                if !holds_state && refusal.reason == Some(Reason::PermissionDenied) && refusal.is_final() =>
+            {
+                self.with(|work| work.end_refused_join(true))?;
+                Err(refusal.into())
+            }
             // The commit that this client cannot process may have removed it.
             Err(Error::Call(refusal))
                 if refusal.reason == Some(Reason::PermissionDenied)

@@ -20,7 +20,11 @@ use crate::{
     error::Error,
     groups::common::{Plan, leaving_clients, roles, seats},
     limits::MAX_BACKLOG_MESSAGES,
-    model::{Intent, MemberId, Roster, backlog::Backlogs, timeline::direct},
+    model::{
+        Intent, MemberId, Roster,
+        backlog::Backlogs,
+        timeline::{Kind, direct},
+    },
     store::{
         Addition, Removal, backlogs,
         branch_entries::{self, Undecided},
@@ -124,16 +128,20 @@ impl BranchWork<'_> {
     }
 
     /// Whether the roster has a message's sender although the log has removed its leaf: for a lost branch, or before the message's own branch
-    /// has added it again.
-    pub(super) fn has_outlasted_removal(&self, author: &ClientId, made: &Made<'_>) -> Result<bool, Error> {
+    /// has added it again. In the second case a post also counts if its sender has gone since, like that of any invitee.
+    pub(super) fn has_outlasted_removal(
+        &self,
+        author: &ClientId,
+        made: &Made<'_>,
+        kind: Kind,
+    ) -> Result<bool, Error> {
         let is_added = |of: &Addition| {
             of.invitee.member == author.as_bytes() && self.descends(&made.parent, &StateId(of.commit))
         };
         let is_in =
             made.standing.is_permitted() || self.decided_roster().is_some_and(|log| log.includes(author));
-        Ok(is_in
-            && (self.fork.additions.iter().any(is_added)
-                || backlogs::lost_commit(self.db, &self.group, author.as_bytes())?.is_some()))
+        Ok(((is_in || kind.is_item()) && self.fork.additions.iter().any(is_added))
+            || (is_in && backlogs::lost_commit(self.db, &self.group, author.as_bytes())?.is_some()))
     }
 
     /// The log's entry `seq` has recorded a proposal.

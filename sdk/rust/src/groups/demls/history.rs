@@ -310,7 +310,7 @@ impl BranchWork<'_> {
         Ok(self.was_removed_since(author.as_bytes(), &made.parent)?
             && self.listed(made)?.is_none()
             && !self.follows_lost_removal(author, made)?
-            && !self.has_outlasted_removal(author, made)?
+            && !self.has_outlasted_removal(author, made, kind)?
             && !(self.are_posts_spared(author)? && kind.is_item()))
     }
 

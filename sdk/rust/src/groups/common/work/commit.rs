@@ -124,18 +124,24 @@ impl Work<'_> {
         let is_denied = matches!(&error, Error::Call(call) if call.reason == Some(Reason::PermissionDenied));
         self.intents.refuse(&keys, error);
         let is_reported = is_create || !keys.is_empty();
-        let held_state = self.record.resync.is_some();
         match self.record.status {
-            // A former member keeps the conversation, which apps hide for a group that was never joined.
-            Status::Joining if is_denied && (held_state || self.record.last_stay_end > 0) => {
-                let reason = LeftReason::RemovedUnseen;
-                self.forget_state(Status::Left(reason.clone()))?;
-                self.events.extend(held_state.then_some(EventKind::Left { reason }));
-            }
-            Status::Joining => self.forget_state(Status::Left(LeftReason::NeverJoined))?,
+            Status::Joining => self.end_refused_join(is_denied)?,
             _ => self.set_aside(state)?,
         }
         Ok(is_reported)
+    }
+
+    /// The gateway has refused a step of joining for good.
+    pub(crate) fn end_refused_join(&mut self, is_denied: bool) -> Result<(), Error> {
+        let held_state = self.record.resync.is_some();
+        // A former member keeps the conversation, which apps hide for a group that was never joined.
+        if is_denied && (held_state || self.record.last_stay_end > 0) {
+            let reason = LeftReason::RemovedUnseen;
+            self.forget_state(Status::Left(reason.clone()))?;
+            self.events.extend(held_state.then_some(EventKind::Left { reason }));
+            return Ok(());
+        }
+        self.forget_state(Status::Left(LeftReason::NeverJoined))
     }
 }
 
