@@ -44,8 +44,10 @@ impl<'a> Departed<'a> {
 /// How this client has learnt of a departure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// From a commit, on whichever branch.
+    /// From a commit of the log or of an undecided branch.
     Commit,
+    /// From a commit that the log has recorded as lost.
+    LostCommit,
     /// From the state that it has resynced into.
     Resync,
 }
@@ -72,6 +74,8 @@ pub(crate) fn withdraws(
         (Removal::Requested(Target::Person(person)), Action::Roles(RoleChange::Assign(of, _))) => {
             of == person && intent.action.removes().is_none()
         }
+        // A gateway has the invitation already, and its author has to learn whether the removal has overridden it.
+        (Removal::Seen(_, Cause::LostCommit), _) if intent.provisional_in().is_some() => false,
         (Removal::Seen(departed, cause), Action::Invite(invite)) => {
             // The invitee was only ever a member in a state that has lost.
             let is_expected = *cause == Cause::Resync && intent.is_repeat && !invite.replaces;

@@ -159,7 +159,9 @@ impl BranchWork<'_> {
         self.fork.may_owe_unseen &= is_external || !made.is_final();
         self.owes_name |= is_external && !matches!(made.place, Place::Side { .. });
         if removes {
-            self.cancel_invitations(&before, merged.next.mls(), message);
+            let is_lost = matches!(made.place, Place::Side { .. });
+            let cause = if is_lost { Cause::LostCommit } else { Cause::Commit };
+            self.cancel_invitations(&before, merged.next.mls(), message, cause);
         }
         Ok(if stays { Taken::Held } else { Taken::Removed })
     }
@@ -227,11 +229,17 @@ impl BranchWork<'_> {
 
     /// A commit leads from `before` to `next`, on whichever branch: cancels the stored invitations that would undo its removals, unless it
     /// only repeats earlier ones.
-    pub(super) fn cancel_invitations(&mut self, before: &Roster, next: &MlsGroup, message: &[u8]) {
+    pub(super) fn cancel_invitations(
+        &mut self,
+        before: &Roster,
+        next: &MlsGroup,
+        message: &[u8],
+        cause: Cause,
+    ) {
         let after = Roster::of(next);
         let repeats = Flags::of(message).has(Flags::REPEATS_REMOVALS);
         if let Some(departed) = Departed::between(&before.ids(), &after.ids()).filter(|_| !repeats) {
-            self.intents.depart(&departed, Cause::Commit, false);
+            self.intents.depart(&departed, cause, false);
         }
     }
 
