@@ -33,7 +33,7 @@ impl<'a> Departed<'a> {
     }
 
     /// Whether nothing of the target is left in the group.
-    pub(super) fn completes(&self, target: &Target) -> bool {
+    pub(crate) fn completes(&self, target: &Target) -> bool {
         match target {
             Target::Person(person) => self.people.contains(&person.0[..]),
             Target::Device(device) => self.clients.contains(&device.0[..]),
@@ -44,10 +44,8 @@ impl<'a> Departed<'a> {
 /// How this client has learnt of a departure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// From a commit of the log or of an undecided branch.
+    /// From a commit, on whichever branch.
     Commit,
-    /// From a commit that the log has recorded as lost.
-    LostCommit,
     /// From the state that it has resynced into.
     Resync,
 }
@@ -74,8 +72,6 @@ pub(crate) fn withdraws(
         (Removal::Requested(Target::Person(person)), Action::Roles(RoleChange::Assign(of, _))) => {
             of == person && intent.action.removes().is_none()
         }
-        // A gateway has the invitation already, and its author has to learn whether the removal has overridden it.
-        (Removal::Seen(_, Cause::LostCommit), _) if intent.provisional_in().is_some() => false,
         (Removal::Seen(departed, cause), Action::Invite(invite)) => {
             // The invitee was only ever a member in a state that has lost.
             let is_expected = *cause == Cause::Resync && intent.is_repeat && !invite.replaces;

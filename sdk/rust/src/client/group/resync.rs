@@ -191,7 +191,10 @@ impl GroupDriver<'_> {
             }
             // An earlier attempt was superseded, and this device or its person has been removed since.
             Err(Error::Call(refusal))
-                if !holds_state && refusal.reason == Some(Reason::PermissionDenied) && refusal.is_final() =>
+                if !holds_state
+                    && refusal.reason == Some(Reason::PermissionDenied)
+                    && refusal.is_final()
+                    && refusal.branch_lost().is_none() =>
             {
                 self.with(|work| work.end_refused_join(true))?;
                 Err(refusal.into())

@@ -140,7 +140,11 @@ impl BranchWork<'_> {
         };
         let is_in =
             made.standing.is_permitted() || self.decided_roster().is_some_and(|log| log.includes(author));
-        Ok(((is_in || kind.is_item()) && self.fork.additions.iter().any(is_added))
+        let was_removed_there = |of: &Removal| {
+            of.member.0 == author.as_bytes() && self.descends(&made.parent, &StateId(of.commit))
+        };
+        let is_post_after_return = kind.is_item() && self.fork.removals.iter().any(was_removed_there);
+        Ok(((is_in || is_post_after_return) && self.fork.additions.iter().any(is_added))
             || (is_in && backlogs::lost_commit(self.db, &self.group, author.as_bytes())?.is_some()))
     }
 

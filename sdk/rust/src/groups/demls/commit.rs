@@ -24,7 +24,6 @@ use crate::{
         is_removal, is_taken, keeps_a_leaf, leaver,
         wire::commit_content,
     },
-    intents::Cause,
     model::{MemberKey, Roster},
     store::{Pending, PendingKind, Resolution, branch_entries::KnownEntry},
 };
@@ -92,7 +91,7 @@ pub(crate) fn build_commit(
         work.fork.note_removal(state.into(), me.client_id().as_bytes(), member, false);
     }
     if removes {
-        work.cancel_invitations(&Roster::of(opened.mls()), own.next.mls(), &own.message, Cause::Commit);
+        work.cancel_invitations(&Roster::of(opened.mls()), own.next.mls(), &own.message);
     }
     if let Some(by) = opened.mls().own_leaf_node().filter(|_| !pending.recipients.is_empty()) {
         work.note_additions(state, &MemberKey::of(by), &Roster::of(opened.mls()), own.next.mls());

@@ -159,9 +159,7 @@ impl BranchWork<'_> {
         self.fork.may_owe_unseen &= is_external || !made.is_final();
         self.owes_name |= is_external && !matches!(made.place, Place::Side { .. });
         if removes {
-            let is_lost = matches!(made.place, Place::Side { .. });
-            let cause = if is_lost { Cause::LostCommit } else { Cause::Commit };
-            self.cancel_invitations(&before, merged.next.mls(), message, cause);
+            self.cancel_invitations(&before, merged.next.mls(), message);
         }
         Ok(if stays { Taken::Held } else { Taken::Removed })
     }
@@ -229,17 +227,12 @@ impl BranchWork<'_> {
 
     /// A commit leads from `before` to `next`, on whichever branch: cancels the stored invitations that would undo its removals, unless it
     /// only repeats earlier ones.
-    pub(super) fn cancel_invitations(
-        &mut self,
-        before: &Roster,
-        next: &MlsGroup,
-        message: &[u8],
-        cause: Cause,
-    ) {
+    pub(super) fn cancel_invitations(&mut self, before: &Roster, next: &MlsGroup, message: &[u8]) {
         let after = Roster::of(next);
         let repeats = Flags::of(message).has(Flags::REPEATS_REMOVALS);
         if let Some(departed) = Departed::between(&before.ids(), &after.ids()).filter(|_| !repeats) {
-            self.intents.depart(&departed, cause, false);
+            self.tell_of_unjudged_withdrawals(&departed);
+            self.intents.depart(&departed, Cause::Commit, false);
         }
     }
 

@@ -13,7 +13,7 @@ use super::work::BranchWork;
 use crate::{
     error::Error,
     groups::common::roles,
-    intents::{Action, Origin, State, StoredIntent, Target},
+    intents::{Action, Departed, Origin, State, StoredIntent, Target},
     limits::MAX_UNJUDGED_REMOVALS,
     model::{Committed, MemberId, RoleChange},
     store::{Notice, OutboxItem, UnjudgedRemoval, timeline},
@@ -227,6 +227,21 @@ impl BranchWork<'_> {
             let keys = self.intents.keys(|row| row.id == id);
             self.intents.set_state(&keys, State::Provisional(state.0));
         }
+    }
+
+    /// A removal on any branch ends the intents to invite its target. One that the log has recorded, and that this roster could not judge,
+    /// is reported now if its invitee is out.
+    pub(super) fn tell_of_unjudged_withdrawals(&mut self, departed: &Departed<'_>) {
+        let Some(log) = self.decided_roster().filter(|_| self.follows_roster()) else { return };
+        let is_recorded = |state: StateId| self.nodes.get(&state).is_some_and(|node| node.verdict.is_some());
+        let is_out = |person: &Person| {
+            departed.completes(&Target::Person(MemberId(person.as_bytes().to_vec())))
+                && log.tree().devices.iter().chain(log.awaited()).all(|device| device.person() != person)
+        };
+        let unjudged = self.intents.rows().iter().filter(|row| row.provisional_in().is_some_and(is_recorded));
+        let out = BTreeSet::from_iter(unjudged.filter_map(|row| invitee(&row.action)).filter(is_out));
+        self.notices
+            .extend(out.iter().map(|of| Notice::InvitationWithdrawn { member: of.as_bytes().to_vec() }));
     }
 
     /// A proposal to leave expires with its state. It is not repeated while a gateway has it behind other decisions of this client, which
