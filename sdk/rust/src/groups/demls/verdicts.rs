@@ -230,13 +230,13 @@ impl BranchWork<'_> {
     }
 
     /// A removal on any branch ends the intents to invite its target. One that the log has recorded, and that this roster could not judge,
-    /// is reported now if its invitee is out.
+    /// is reported now if its invitee has no leaf in the log.
     pub(super) fn tell_of_unjudged_withdrawals(&mut self, departed: &Departed<'_>) {
         let Some(log) = self.decided_roster().filter(|_| self.follows_roster()) else { return };
         let is_recorded = |state: StateId| self.nodes.get(&state).is_some_and(|node| node.verdict.is_some());
         let is_out = |person: &Person| {
             departed.completes(&Target::Person(MemberId(person.as_bytes().to_vec())))
-                && log.tree().devices.iter().chain(log.awaited()).all(|device| device.person() != person)
+                && log.tree().devices.iter().all(|device| device.person() != person)
         };
         let unjudged = self.intents.rows().iter().filter(|row| row.provisional_in().is_some_and(is_recorded));
         let out = BTreeSet::from_iter(unjudged.filter_map(|row| invitee(&row.action)).filter(is_out));
