@@ -133,11 +133,26 @@ impl Lane<'_> {
         let (mut part, mut next, mut is_all) = (ReportPart::new(self.part_bytes()), None, true);
         {
             let core = self.group.core.lock().await;
-            for (arrival, id) in core.backlog.unsent_handshakes() {
+            let Some((first, _)) = core.backlog.unsent_handshakes().next() else {
+                drop(core);
+                return self.report_nothing().await;
+            };
+            let mut earlier = EarlierCommits::default();
+            for (&arrival, id) in &core.backlog.handshakes {
                 let entry = core
                     .tree
-                    .get(&id)
+                    .get(id)
                     .ok_or_else(|| StoreError::damaged("the branches", "a handshake is missing"))?;
+                if entry.is_commit() {
+                    earlier.push(entry.parent, id.as_state());
+                }
+                if arrival < first {
+                    continue;
+                }
+                // A proposal to leave must not overtake its author's earlier changes, which would then be refused.
+                if !entry.is_commit() && earlier.hold_back(&entry.parent) {
+                    break;
+                }
                 is_all = part.push(&self.group.rows, entry)?;
                 if !is_all {
                     break;
@@ -258,9 +273,7 @@ impl Lane<'_> {
             while let Some((_, parent, state)) = commits.next_if(|(arrival, ..)| *arrival < queued.arrival) {
                 earlier.push(parent, state);
             }
-            let waits = queued.entry.content.kind() == EntryKind::Application
-                && earlier.hold_back(&queued.entry.parent);
-            if waits {
+            if !queued.entry.is_commit() && earlier.hold_back(&queued.entry.parent) {
                 // So do the handshakes behind it, or a ban could overtake it. The cluster has to decide without them.
                 return Ok((part, queued.arrival, true));
             }
