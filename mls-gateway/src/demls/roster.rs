@@ -247,7 +247,7 @@ impl States {
             if let Content::Application { message } = &body.content {
                 standings.insert(
                     id.to_bytes(),
-                    folded.replica.standing(anchor, &body.author, author, Flags::of(message)),
+                    folded.replica.standing((body.parent, anchor), &body.author, author, Flags::of(message)),
                 );
             } else if let Some(handshake) =
                 self.branch_handshake(id, &body, anchor, (&record.state_after, folded.replica.tree()))?

@@ -5,7 +5,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Act, AuthorDevice, Decision, Device, Handshake, Person, Register, Replica, register::Write};
-use crate::{ids::ClientId, limits::MAX_ROSTER_MEMBERS};
+use crate::{
+    ids::{ClientId, StateId},
+    limits::MAX_ROSTER_MEMBERS,
+};
 
 /// How many returns a replica remembers. After an older one, late edits count for those who cannot read the removal.
 const MAX_RETURNS: usize = 1024;
@@ -77,15 +80,22 @@ impl Replica {
                 && !self.holds(&Act::Invite(person.clone())))
     }
 
-    /// Whether the log has removed a device after `anchor`, and only the log has invited it again.
-    pub(super) fn has_returned_in_log(&self, client: &ClientId, anchor: u64) -> bool {
+    /// Whether the log has removed a device after `anchor`, and the branch of `state` has not invited it again.
+    pub(super) fn has_returned_elsewhere(&self, client: &ClientId, (state, anchor): (StateId, u64)) -> bool {
         let person = Person::of(client);
         let is_about = |register: &Register| match register {
             Register::Device(device) => device.client() == client,
             other => *other == Register::Member(person.clone()),
         };
+        let is_invited_there = || {
+            let (line, value) = (self.line(state), self.roster().value(&Register::Member(person.clone())));
+            value.writes.iter().filter_map(|write| write.entry).any(|entry| {
+                line.contains(&entry.as_state())
+                    && self.known.iter().any(|of| of.entry == entry && !of.is_canonical)
+            })
+        };
         self.absences.returns.iter().any(|of| of.removed_at > anchor && is_about(&of.register))
-            && !self.was_invited_on_branch(&person)
+            && !is_invited_there()
     }
 
     /// The returns that a decision would make. Must be called before it is merged.

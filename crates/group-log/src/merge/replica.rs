@@ -435,17 +435,17 @@ impl Replica {
         value.allows && value.writes.iter().any(is_later) && !value.writes.iter().any(is_seen)
     }
 
+    /// A state and its ancestors, up to the first that no lost commit has led to.
+    pub(super) fn line(&self, state: StateId) -> BTreeSet<StateId> {
+        let lost = self.known.iter().filter(|of| of.is_commit && !of.is_canonical);
+        let parents: BTreeMap<_, _> = lost.map(|of| (of.entry.as_state(), of.parent)).collect();
+        std::iter::successors(Some(state), |at| parents.get(at).copied()).take(MAX_KNOWN_HANDSHAKES).collect()
+    }
+
     /// The decisions that a handshake builds on. Its author has seen their result, even if it joined after them.
     fn ancestors(&self, handshake: &Handshake, anchor: u64) -> BTreeSet<EntryId> {
         let known: BTreeMap<_, _> = self.known.iter().map(|known| (known.entry, known)).collect();
-        let parent = |state: &StateId| {
-            known
-                .get(&EntryId::from(*state))
-                .filter(|of| of.is_commit && !of.is_canonical)
-                .map(|of| of.parent)
-        };
-        let line: BTreeSet<_> =
-            std::iter::successors(Some(handshake.parent), parent).take(MAX_KNOWN_HANDSHAKES).collect();
+        let line = self.line(handshake.parent);
         let is_ancestor = |entry: &EntryId, seq: u64| match known.get(entry) {
             Some(of) if !of.is_commit && line.contains(&of.parent) => true,
             Some(of) if !of.is_canonical => line.contains(&entry.as_state()),

@@ -3,7 +3,7 @@
 use super::{Act, AuthorDevice, Person, Replica, Seen};
 use crate::{
     flags::Flags,
-    ids::ClientId,
+    ids::{ClientId, StateId},
     roles::{Right, Role},
 };
 
@@ -44,8 +44,14 @@ impl Replica {
         !self.roster().is_too_old(&Seen { position: anchor, ..Seen::default() })
     }
 
-    /// Judges a message with these flags, on a branch that leaves the log at `anchor`. `device` is what its report says.
-    pub fn standing(&self, anchor: u64, author: &ClientId, device: AuthorDevice, flags: Flags) -> Standing {
+    /// Judges a message with these flags in the state `parent`, whose branch leaves the log at `anchor`. `device` is what its report says.
+    pub fn standing(
+        &self,
+        (parent, anchor): (StateId, u64),
+        author: &ClientId,
+        device: AuthorDevice,
+        flags: Flags,
+    ) -> Standing {
         let (person, roles) = (Person::of(author), self.roster().roles());
         if self.can_judge(anchor) && self.is_silenced(&person, anchor) {
             return Standing::Banned;
@@ -59,7 +65,7 @@ impl Replica {
             AuthorDevice::RetiredAfterwards => {
                 self.has_left(&person) || self.holds(&Act::Invite(person.clone()))
             }
-            _ => self.includes(author) && !self.has_returned_in_log(author, anchor),
+            _ => self.includes(author) && !self.has_returned_elsewhere(author, (parent, anchor)),
         };
         let may_stand_in =
             self.tree.roles.as_ref().is_some_and(|of| of.role(person.as_bytes()) == Role::Admin);

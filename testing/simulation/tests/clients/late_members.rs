@@ -206,3 +206,22 @@ fn a_late_post_arrives_or_is_reported_as_missed_once_it_no_longer_can() {
         });
     }
 }
+
+#[test]
+fn a_device_that_was_replaced_ashore_cannot_rename_the_group_at_a_site() {
+    simulate_with_a_site(async |service| {
+        let story = Story::with_two_devices(service, false).await;
+        let [ann, _, dee, _, _, spare] = &handles(&story.members, &story.id)[..] else { panic!() };
+        ann.rename("Harbour").await.unwrap();
+        story.install_ashore("bob;device=spare").await;
+        story.finish(&[ANN]).await;
+        spare.rename("Stolen").await.unwrap();
+        story.finish(&[DEE]).await;
+        assert_eq!(dee.state().unwrap().name.as_deref(), Some("Stolen"));
+        story.reconnect().await;
+        for member in [ANN, DEE, ANN] {
+            story.run(member).await;
+        }
+        assert_eq!([ann, dee].map(|group| group.state().unwrap().name.unwrap()), ["Harbour", "Harbour"]);
+    });
+}

@@ -58,7 +58,11 @@ impl Log {
     }
 
     fn standing(&self, name: &str, anchor: u64) -> Standing {
-        self.replica.standing(anchor, device(name).client(), AuthorDevice::Unknown, Flags::default())
+        self.standing_in(name, (StateId([255; 32]), anchor))
+    }
+
+    fn standing_in(&self, name: &str, place: (StateId, u64)) -> Standing {
+        self.replica.standing(place, device(name).client(), AuthorDevice::Unknown, Flags::default())
     }
 }
 
@@ -129,6 +133,19 @@ fn a_new_invitation_in_the_log_makes_no_message_from_before_the_removal_count_in
         );
         assert_eq!(log.standing("dee", 1), Standing::Permitted);
     }
+}
+
+#[test]
+fn a_new_invitation_on_a_branch_makes_only_the_later_messages_of_that_branch_count_in_full() {
+    let mut log = Log::new();
+    log.win(&[Act::Remove(person("bob"))]);
+    let commit = log.next("dee", &invitation("bob/1"), log.seq);
+    log.replica.record(log.seq, 1, &commit, Outcome::Lost(AuthorDevice::Unknown));
+    let states = [commit.entry.as_state(), commit.parent, StateId([7; 32])];
+    assert_eq!(
+        states.map(|state| log.standing_in("bob/1", (state, 1))),
+        [Standing::Permitted, Standing::Lapsed, Standing::Lapsed]
+    );
 }
 
 #[test]

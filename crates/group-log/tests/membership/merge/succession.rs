@@ -252,8 +252,9 @@ fn the_standing_of_an_author_follows_the_roster_before_any_repair() {
         ship.decide("ann", Act::Grant(Right::SetPolicy));
         ship.decide("ann", act.clone());
         ship.record(&mut log, 2, false);
-        let standing =
-            |anchor, name, flags| log.standing(anchor, device(name).client(), AuthorDevice::Unknown, flags);
+        let standing = |anchor, name, flags| {
+            log.standing((StateId([255; 32]), anchor), device(name).client(), AuthorDevice::Unknown, flags)
+        };
         assert_eq!(
             [Flags::default(), Flags::NAME].map(|flags| standing(1, "dee", flags)),
             expected,

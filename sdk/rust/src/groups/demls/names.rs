@@ -12,6 +12,7 @@ use super::{history::Recorded, process::Made, standing::permits_name, work::Bran
 use crate::{
     error::Error,
     groups::common::{
+        device_of,
         name::{Judgement, may_name},
         roles,
     },
@@ -90,6 +91,19 @@ impl BranchWork<'_> {
         Ok(false)
     }
 
+    /// Whether the sender's key is no longer in the group. A new device can have the same id.
+    fn is_replaced(&self, made: &Made<'_>, sender: &[u8]) -> Result<bool, Error> {
+        let (Some(log), Some(members)) = (self.judge_of(&made.parent), self.roster(Some(made.parent))?)
+        else {
+            return Ok(false);
+        };
+        let mut devices = members
+            .keys()
+            .filter(|key| key.member == sender)
+            .filter_map(|key| device_of(sender, &key.signature_key));
+        Ok(!devices.any(|device| log.tree().devices.contains(&device) || log.awaited().contains(&device)))
+    }
+
     /// Whether a name counts although its sender has lost the permission: that change has listed it, or the device has only signed out.
     fn outlasts_permission(&self, made: &Made<'_>, sender: &[u8]) -> Result<bool, Error> {
         let Some(log) = self.decided_roster().filter(|_| !self.is_banned(sender)) else { return Ok(false) };
@@ -143,7 +157,10 @@ impl BranchWork<'_> {
                     is_permitted || self.decided_roster().is_some_and(|log| permits_name(log, sender));
                 Judgement {
                     holds: may_count
-                        && ((has_right && !is_lapsed && !self.is_void(made, Kind::Edit)?)
+                        && ((has_right
+                            && !is_lapsed
+                            && !self.is_replaced(made, sender)?
+                            && !self.is_void(made, Kind::Edit)?)
                             || self.outlasts_permission(made, sender)?),
                     // The tree does not show who has read a lost branch and then joined anew, past this verdict. A member who has joined
                     // since the name was given can go only by the head. So can one who was out in between.

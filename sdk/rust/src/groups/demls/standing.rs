@@ -55,7 +55,7 @@ impl BranchWork<'_> {
             return Ok(Standing::Unknown);
         };
         let standing = self.judge_of(parent).map_or(recorded.standing, |log| {
-            log.standing(self.anchor(parent), author, recorded.author_device, Flags::of(message))
+            log.standing((*parent, self.anchor(parent)), author, recorded.author_device, Flags::of(message))
         });
         let is_listed = standing == Standing::Lapsed
             && backlogs::has(self.db, &self.group, Kept::Messages, author.as_bytes(), id)?;
