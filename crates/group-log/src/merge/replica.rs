@@ -362,7 +362,9 @@ impl Replica {
         {
             return None;
         }
-        let is_repeated = !handshake.is_commit && self.repeats_leave(author.person(), &seen);
+        let is_repeated = !handshake.is_commit
+            && (self.repeats_leave(author.person(), &seen)
+                || self.repeats_unjudged_leave(author.person(), &statement.seen));
         let acts = if is_repeated { BTreeSet::new() } else { statement.acts.clone() };
         let is_retired = match outcome {
             Outcome::Lost(AuthorDevice::Retired) => true,
@@ -392,6 +394,14 @@ impl Replica {
     fn repeats_leave(&self, person: &Person, seen: &Seen) -> bool {
         let value = self.roster().value(&Register::Member(person.clone()));
         self.has_left(person) && value.writes.iter().all(|write| write.is_in(seen))
+    }
+
+    /// Whether a proposal names an earlier one that was too old for this replica. Older replicas have counted that one instead.
+    fn repeats_unjudged_leave(&self, person: &Person, stated: &Seen) -> bool {
+        let is_named = |of: &Known| {
+            !of.is_commit && of.author.as_ref() == Some(person) && stated.queued.contains(&of.entry)
+        };
+        self.may_lack_decision_on(&Act::Remove(person.clone())) && self.known.iter().any(is_named)
     }
 
     /// Returns whether a person is a member by an invitation on a lost branch.

@@ -330,6 +330,18 @@ fn a_repeated_proposal_to_leave_overrides_no_invitation_that_has_followed_the_fi
 }
 
 #[test]
+fn replicas_of_any_age_let_an_invitation_outlast_the_repetition_of_a_leave_that_it_has_seen() {
+    let eve = device("eve").person().clone();
+    for start in [1, 2] {
+        let mut log = Replica::new(start, Side::start().tree);
+        record_lost(&mut log, 3, "eve", &[Act::Remove(eve.clone())], (1, &[]));
+        record_lost(&mut log, 4, "eve", &[Act::Remove(eve.clone())], (2, &[3]));
+        record_lost(&mut log, 5, "dee", &[Act::Invite(eve.clone()), Act::Admit(device("eve"))], (3, &[]));
+        assert!(log.holds(&Act::Invite(eve.clone())), "{start}");
+    }
+}
+
+#[test]
 fn somebody_who_has_left_and_returned_can_leave_again() {
     let (eve, mut log) = (device("eve"), Side::start().log);
     let leave = |id: u8, anchor| {
