@@ -206,13 +206,15 @@ gateways:
     port: 7400
     # Local preserves the client's source address, and Cluster hides it. Defaults to Local if networkPolicy.clients is set.
     externalTrafficPolicy: ""
+    # Tells a controller or a service mesh which protocol the port speaks, for example https.
+    appProtocol: ""
     annotations: {}
   # A Gateway API route. This is the preferred way to expose gateways to clients outside this Kubernetes cluster.
   route:
     enabled: false
-    # GRPCRoute (gRPC) and HTTPRoute (gRPC-Web, for browsers) terminate TLS, so clients must use tokens. TLSRoute passes TLS through, and
-    # supports both protocols and client certificates. A GRPCRoute cannot disable its controller's timeout, which would cut every stream:
-    # see docs/operate/install.md#ingress.
+    # Set this to TLSRoute, which passes TLS through and supports gRPC, browsers and client certificates. HTTPRoute and GRPCRoute terminate
+    # TLS, so clients must use tokens. A GRPCRoute does not work with Traefik, and cannot disable its controller's timeout, which would
+    # cut every stream: see docs/operate/install.md#ingress.
     kind: GRPCRoute
     # Change this if your Gateway API provides the kind under a different version.
     apiVersion: gateway.networking.k8s.io/v1
@@ -233,6 +235,14 @@ gateways:
     # The secret with the certificate for host. Empty uses the controller's default certificate.
     tlsSecret: ""
     annotations: {}
+  # Makes `helm test` also connect through the address that clients use, so that it fails if the route or the load balancer does not work.
+  publicTest:
+    # For example https://chat.example.org. Empty tests only the service.
+    url: ""
+    # Where TLS is terminated: a Secret with a token for the client RELEASE-check. Without one, the test uses its client certificate.
+    token: { secret: "", key: token }
+    # The CAs of the certificate at url. The default is the system's trust store with a token, and the release's CA without.
+    ca: { configMap: "", secret: "", key: ca.crt }
   persistence:
     size: 10Gi
     storageClass: ""

@@ -13,6 +13,8 @@ problems = []
 SITES = {"values-ship": 45, "boat": 365}
 # Releases whose nodes are not in main/1: their cell, and the shards that their job adds.
 CELLS = {"values-region": ("eu/1", 4), "second-cell": ("main/2", 2), "restored-cell": ("eu/1", None)}
+# Releases whose `helm test` uses the public address, and the credentials and CAs that it needs there.
+PUBLIC_TESTS = {"all-on": {"token"}, "recovered": {"tls"}, "shore": {"token", "public-ca"}}
 
 
 def check(condition, message):
@@ -230,7 +232,22 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
 
     # `helm test` is there wherever there are gateways and a certificate for it.
     tests = [o for o in objects if o["metadata"].get("annotations", {}).get("helm.sh/hook") == "test"]
-    check(len(tests) == (0 if name in ("nodes-only", "given-secrets", "boat") else 1), at + "pods of helm test")
+    expected = 0 if name in ("nodes-only", "given-secrets", "boat") else 2 if name in PUBLIC_TESTS else 1
+    check(len(tests) == expected, at + "pods of helm test")
+    for pod in named(tests, "Pod", "-test-public"):
+        container = pod["spec"]["containers"][0]
+        check("https://mls.example" in container["command"], at + "helm test does not use the public address")
+        mounted = {mount["name"] for mount in container["volumeMounts"]} - {"tmp", "ca-bundle", "crl"}
+        check(mounted == PUBLIC_TESTS[name], at + f"the test of the public address mounts {mounted}")
+    for pod in named(tests, "Pod", "-test-commit"):
+        for policy in named(objects, "NetworkPolicy", "-gateway"):
+            peers = policy["spec"]["ingress"][0].get("from")
+            selectors = [peer["podSelector"]["matchLabels"] for peer in peers or [] if "podSelector" in peer]
+            is_admitted = not peers or any(selector.items() <= pod["metadata"]["labels"].items() for selector in selectors)
+            check(is_admitted, at + "the gateways' policy blocks helm test")
+    if name == "all-on":
+        protocols = [port.get("appProtocol") for o in named(objects, "Service", "concordat") for port in o["spec"]["ports"]]
+        check(protocols == ["https"], at + f"the service's protocols are {protocols}")
     for pod in tests:
         command = pod["spec"]["containers"][0]["command"]
         check(command[0] == "mls-client" and "check" in command, at + f"helm test says {command}")

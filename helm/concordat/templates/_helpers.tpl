@@ -289,7 +289,7 @@ containers: {{- toYaml (list .) | nindent 2 }}
       - { name: CONCORDAT_CERT, value: /tls/tls.crt }
       - { name: CONCORDAT_KEY, value: /tls/tls.key }
       - { name: CONCORDAT_CA, value: {{ include "concordat.caFile" .root }} }
-      {{- else }}
+      {{- else if .role }}
       {{- include "concordat.tlsEnv" .root | nindent 6 }}
       # Any node that is ready; and where that fails, one of the first five by its name.
       - name: CONCORDAT_SERVER
@@ -302,12 +302,12 @@ containers: {{- toYaml (list .) | nindent 2 }}
       limits: { memory: 256Mi }
     volumeMounts:
       - { name: tmp, mountPath: /tmp }
-      {{- include "concordat.tlsMount" .root | nindent 6 }}
+      {{- if .role }}{{ include "concordat.tlsMount" .root | nindent 6 }}{{ end }}
       {{- with .mounts }}{{ toYaml . | nindent 6 }}{{ end }}
 volumes:
   - name: tmp
     emptyDir: { sizeLimit: 64Mi }
-  {{- include "concordat.tlsVolume" (dict "root" .root "role" .role) | nindent 2 }}
+  {{- if .role }}{{ include "concordat.tlsVolume" (dict "root" .root "role" .role) | nindent 2 }}{{ end }}
   {{- with .volumes }}{{ toYaml . | nindent 2 }}{{ end }}
 {{- end -}}
 

@@ -247,7 +247,7 @@ spec:
     {{- include "concordat.selector" . | nindent 4 }}
     app.kubernetes.io/component: gateway
   ports:
-    - { name: api, port: {{ .Values.gateways.service.port }}, targetPort: api }
+    - { name: api, port: {{ .Values.gateways.service.port }}, targetPort: api{{ with .Values.gateways.service.appProtocol }}, appProtocol: {{ quote . }}{{ end }} }
 {{- if .Values.gateways.podDisruptionBudget.enabled }}
 ---
 apiVersion: policy/v1

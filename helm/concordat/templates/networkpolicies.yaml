@@ -83,6 +83,11 @@ spec:
     - ports: [{ port: api }]
       {{- with .Values.networkPolicy.clients }}
       from: {{- toYaml . | nindent 8 }}
+        # The pod of `helm test`.
+        - podSelector:
+            matchLabels:
+              {{- include "concordat.selector" $ | nindent 14 }}
+              app.kubernetes.io/component: operator
       {{- end }}
     - ports: [{ port: relay }]
       from:
@@ -142,4 +147,20 @@ spec:
             matchLabels:
               {{- include "concordat.selector" . | nindent 14 }}
         {{- with $sites }}{{ nindent 8 . }}{{ end }}
+{{- if and .Values.gateways.enabled .Values.gateways.publicTest.url }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $full }}-public-test
+  labels: {{- include "concordat.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "concordat.selector" . | nindent 6 }}
+      app.kubernetes.io/component: public-test
+  policyTypes: [Ingress, Egress]
+  # Kubernetes can rewrite the public address to a pod and port of the controller, which the chart does not know.
+  egress: [{}]
+{{- end }}
 {{- end }}

@@ -39,7 +39,8 @@ gateways:
   autoscaling: { enabled: true, minReplicas: 3, maxReplicas: 100 }
   ingress: { enabled: true, className: nginx, host: mls.example, tlsSecret: public-tls, annotations: { nginx.ingress.kubernetes.io/proxy-body-size: 1g } }
   route: { enabled: true, parentRefs: [{ name: public }], hostnames: [mls.example] }
-  service: { type: LoadBalancer, port: 443, annotations: { example.com/lb: nlb } }
+  service: { type: LoadBalancer, port: 443, appProtocol: https, annotations: { example.com/lb: nlb } }
+  publicTest: { url: "https://mls.example", token: { secret: check-token } }
 backups:
   claim: backups
   schedule: "@weekly"
