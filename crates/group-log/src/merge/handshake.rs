@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{Act, Author, Device, Roster, Seen, SignedStatement, Statement, Succession, Tree};
+use super::{
+    Act, Author, Device, Roster, Seen, SignedStatement, Statement, Succession, Tree, repetition::marker,
+};
 use crate::{
     flags::{self, Flags},
     ids::{ClientId, EntryId, StateId},
@@ -83,7 +85,7 @@ impl Handshake {
                 (_, flags, Some(author)) if !flags.has(Flags::REMOVES_GONE) => {
                     let inferred = || Statement {
                         acts: before.decided_by(&author, after),
-                        seen: Seen { position: anchor, queued: BTreeSet::new() },
+                        seen: Seen { position: anchor, queued: [marker(entry)].into() },
                     };
                     let statement =
                         SignedStatement::of(message).map_or_else(inferred, |signed| signed.statement);
@@ -134,6 +136,12 @@ impl Handshake {
             Purpose::Decision { statement, .. } if statement.acts.is_empty() => Some(statement.seen.position),
             _ => None,
         }
+    }
+
+    /// Whether its acts are inferred from the tree, so that a removal may only carry out a proposal. It then names its own marker, which
+    /// no signed statement can contain.
+    pub(super) fn is_inferred(&self) -> bool {
+        matches!(&self.purpose, Purpose::Decision { statement, .. } if statement.seen.queued.contains(&marker(self.entry)))
     }
 
     /// Returns what it decides.

@@ -21,8 +21,8 @@ pub(super) struct Repetition {
     pub(super) acts: BTreeSet<Act>,
 }
 
-/// An id that no entry has. Older parties ignore it, and take the statement for a new decision.
-fn marker(mut original: EntryId) -> EntryId {
+/// An id that no entry has, so that older parties ignore it among the entries that a statement has seen.
+pub(super) fn marker(mut original: EntryId) -> EntryId {
     original.0[31] = original.0[31].wrapping_add(1);
     original
 }

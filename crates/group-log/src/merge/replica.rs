@@ -461,9 +461,22 @@ impl Replica {
             Some(of) if !of.is_canonical => line.contains(&entry.as_state()),
             _ => seq <= anchor,
         };
-        let registers = handshake.acts().flat_map(Act::registers);
-        let writes = registers.flat_map(|register| self.roster().value(&register).writes);
-        let written = writes.filter_map(|write| write.entry.filter(|entry| is_ancestor(entry, write.seq)));
+        let is_proposal = |entry: &EntryId| known.get(entry).is_some_and(|of| !of.is_commit);
+        let ancestors_in = |act: &Act, register: Register| {
+            let writes = self.roster().value(&register).writes.into_iter();
+            let mut entries: Vec<_> = writes
+                .filter_map(|write| write.entry.filter(|entry| is_ancestor(entry, write.seq)))
+                .collect();
+            // A state does not show its proposals. Whoever decides the same removal has not read them, and has not carried them out.
+            let decides_again = !act.allows() && !handshake.is_inferred();
+            if handshake.is_commit && (decides_again || !entries.iter().all(is_proposal)) {
+                entries.retain(|entry| !is_proposal(entry));
+            }
+            entries
+        };
+        let written = handshake
+            .acts()
+            .flat_map(|act| act.registers().into_iter().flat_map(|register| ancestors_in(act, register)));
         // Only one copy of a repeated decision has written anything.
         let copies = self.repetitions.iter().flat_map(|of| [of.original, of.copy]);
         written

@@ -27,6 +27,10 @@ const STORIES: &[(&str, &str)] = &[
     ("ship eve -bob; ship dee +bob; shore ann -bob", ""),
     ("ship dee -bob; ship dee +bob; shore ann -bob/2", "bob/1"),
     ("ship eve -bob; ship dee +bob; shore bob/2 -bob/1; shore bob/2 leaves", ""),
+    ("shore ann -bob/2; contact; shore bob/1 proposes; ship dee -bob; ship dee +bob", ""),
+    ("shore ann -bob/2; contact; shore bob/1 proposes; shore ann repairs; ship dee -bob; ship dee +bob", ""),
+    ("shore ann -bob/2; contact; shore bob/1 proposes; ship eve rotates; ship dee -bob; ship dee +bob", ""),
+    ("shore ann -bob/2; contact; ship bob/1 proposes; ship dee -bob; ship dee +bob", "bob/1 bob/2"),
     ("ship dee +fay; shore ann +fay", "bob/1 bob/2 fay/1 fay/2"),
     ("ship dee +fay; shore ann +fay; shore ann -fay/2", "bob/1 bob/2 fay/1"),
     ("ship dee +fay; shore ann +fay; shore ann -fay", "bob/1 bob/2"),
@@ -132,6 +136,9 @@ impl Side {
             _ if step == "leaves" => {
                 self.queue.push((Handshake::leave(place, author, &self.tree), after));
                 return self.act(id + 100, "dee", "repairs");
+            }
+            _ if step == "proposes" => {
+                return self.queue.push((Handshake::leave(place, author, &self.tree), after));
             }
             _ if step == "repairs" => {
                 after = outlook.roster().repair(&self.tree, outlook.awaited().iter().cloned())
@@ -262,6 +269,22 @@ fn the_commit_of_an_older_client_decides_what_it_does_unless_it_is_flagged_as_a_
         [Act::Invite(eve), Act::Admit(device("eve")), Act::Exclude(device("bob/2")), Act::Remove(dee)];
     assert_eq!(Vec::from_iter(read(&[]).acts().cloned()), expected);
     assert_eq!(read(&Flags::REPEATS_REMOVALS.encode()).purpose, Purpose::Repair { position: 0 });
+}
+
+#[test]
+fn an_older_client_can_carry_out_a_leave_on_a_branch_and_invite_the_person_again() {
+    let (eve, mut log, full) = (device("eve"), Side::start().log, Side::start().tree);
+    let mut without = full.clone();
+    without.devices.retain(|device| *device != eve);
+    let commit = |id: u8, parent: u8, before: &Tree, after: &Tree| {
+        let place = (EntryId([id; 32]), StateId([parent; 32]), 1);
+        Handshake::commit(place, (device("dee").client(), &message(&[])), before, after)
+    };
+    let leave = Handshake::leave((EntryId([2; 32]), StateId([0; 32]), 1), eve.clone(), &full);
+    for (seq, handshake) in (2..).zip([leave, commit(3, 0, &full, &without), commit(4, 3, &without, &full)]) {
+        log.record(seq, 1, &handshake, Outcome::Lost(AuthorDevice::Current));
+    }
+    assert!(log.holds(&Act::Invite(eve.person().clone())));
 }
 
 #[test]
