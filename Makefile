@@ -15,6 +15,7 @@ deb: ROCKSDB := $(if $(filter dev,$(PROFILE)),,--release)
 build deb bench: export ROCKSDB_LIB_DIR = $(shell scripts/rocksdb.sh $(ROCKSDB) --print)
 
 CARGO ?= cargo
+PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 # Extra arguments: `make demo ARGS="--quick --seed 7"`, `make test ARGS="-p group-log"`.
 ARGS ?=
 # Always the same packages: where others are chosen, other features of dependencies are, and half of them are compiled again.
@@ -69,6 +70,11 @@ demo-regions: ready ## A region joins a running cluster, keeps giving final answ
 .PHONY: build
 build: ready ## Build the programs, optimized: they are in target/release
 	$(CARGO) build --release --locked -p ordering-service -p mls-gateway -p mls-client -p concordat-certs $(ARGS)
+
+.PHONY: install
+install: build ## Build the four programs, and copy them to PREFIX/bin, by default where cargo installs
+	mkdir -p "$(PREFIX)/bin"
+	install $(addprefix $(TARGET_DIR)/release/,$(filter-out --bin,$(SERVERS))) "$(PREFIX)/bin"
 
 .PHONY: pgo
 pgo: ready ## Build both services by a profile of their work, as releases are: faster, and slow to build. They are in target/pgo
@@ -169,7 +175,6 @@ search: ready ## Search the rules of forks, membership and merges more deeply, f
 .PHONY: chart
 chart: ready ## Check the Helm chart, its alerts and dashboards, and the Dockerfile; installs the tools for it
 	$(BUILD) $(SERVERS)
-	@scripts/chart-tools.sh >/dev/null
 	helm/test.sh --all
 
 .PHONY: lint

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Checks the chart, its alerts and dashboards, and the Dockerfile. Says what it skips where a tool is missing; with --all, and in CI, a
-# missing tool is a failure. scripts/chart-tools.sh installs the tools.
+# Checks the chart, its alerts and dashboards, and the Dockerfile, with the tools that scripts/chart-tools.sh installs. Says what it skips
+# where a tool cannot be installed; with --all, and in CI, that is a failure.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 all=no
 [[ ${1:-} == --all || -n ${CI:-}${CONCORDAT_ALL_CHECKS:-} ]] && all=yes
+../scripts/chart-tools.sh >/dev/null || echo "chart: a tool could not be installed (see above)"
 tools=$(../scripts/chart-tools.sh --print)
 # A link to this Python would not find the packages of its virtual environment.
 PATH=${tools%/bin}/python/bin:$tools:$PATH
@@ -23,7 +24,7 @@ fail() {
 has() {
   command -v "$1" >/dev/null 2>&1 && return 0
   [[ $all == no ]] || fail "$1 is missing; run scripts/chart-tools.sh"
-  echo "chart: SKIPPED, because $1 is missing: $2 (scripts/chart-tools.sh installs it)"
+  echo "chart: SKIPPED, because $1 is missing: $2 (scripts/chart-tools.sh says why it cannot install it)"
   skipped=$((skipped + 1))
   return 1
 }

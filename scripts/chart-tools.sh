@@ -5,7 +5,8 @@
 #
 #   scripts/chart-tools.sh            installs what is missing
 #   scripts/chart-tools.sh --print    only prints the directory
-#   scripts/chart-tools.sh --e2e      also cert-manager's controller and its CRDs, for helm/e2e/run (built by Go, once)
+#   scripts/chart-tools.sh --routes   also the CRDs of the Gateway API, for helm/e2e/run
+#   scripts/chart-tools.sh --e2e      those, and cert-manager's controller and its CRDs (built by Go, once)
 #
 # Everything but the directory goes to stderr.
 set -euo pipefail
@@ -16,6 +17,8 @@ hadolint_version=2.15.1
 kubernetes_validate_version=1.37.0
 # The last one whose module holds the controller as well. What the chart asks for has not changed since.
 cert_manager_version=v1.11.5
+# The one that the Traefik of scripts/proxies.sh implements.
+gateway_api_version=v1.5.1
 
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/concordat/tools
 bin=$tools/bin
@@ -35,20 +38,20 @@ missing() {
   exit 1
 }
 
+go_module() { go mod download -json "$1" | sed -n 's/^\t"Dir": "\(.*\)",$/\1/p'; }
+
 # install_helm VERSION FOLDER
 install_helm() {
   local prefix=$tools/helm-$1
   if [[ ! -x $prefix/bin/helm ]] &&
     ! { have micromamba && micromamba create --quiet --yes --prefix "$prefix" -c conda-forge "kubernetes-helm=$1" >&2 9>&-; }; then
-    have go || missing Go helm "see https://go.dev/doc/install"
+    have go || missing "micromamba or Go" helm "see https://mamba.readthedocs.io or https://go.dev/doc/install"
     echo "Building helm $1, once for this machine ..." >&2
     GOBIN=$prefix/bin go install "helm.sh/helm/v${1%%.*}/cmd/helm@v$1" >&2 9>&-
   fi
   mkdir -p "$2"
   ln -sf "$prefix/bin/helm" "$2/helm"
 }
-install_helm "$helm_version" "$bin"
-install_helm "$helm4_version" "$bin/helm4"
 
 if [[ ! -x $bin/promtool ]]; then
   have promtool && ln -s "$(command -v promtool)" "$bin/promtool"
@@ -78,10 +81,18 @@ if [[ ! -x $bin/hadolint || ! -x $bin/kubernetes-validate || $(<"$tools/python.v
   echo "$wanted" >"$tools/python.versions"
 fi
 
+# Last, because a machine is most likely to lack what it takes.
+install_helm "$helm_version" "$bin"
+install_helm "$helm4_version" "$bin/helm4"
+
+if [[ ${1:-} == --e2e || ${1:-} == --routes ]]; then
+  have go || missing Go "the Gateway API" "see https://go.dev/doc/install"
+  ln -sfn "$(go_module "sigs.k8s.io/gateway-api@$gateway_api_version")/config/crd/standard" "$tools/gateway-api"
+fi
 if [[ ${1:-} == --e2e && ! -x $bin/cert-manager-controller ]]; then
   have go || missing Go cert-manager "see https://go.dev/doc/install"
   echo "Building cert-manager $cert_manager_version, once for this machine ..." >&2
-  module=$(go mod download -json "github.com/cert-manager/cert-manager@$cert_manager_version" | sed -n 's/^\t"Dir": "\(.*\)",$/\1/p')
+  module=$(go_module "github.com/cert-manager/cert-manager@$cert_manager_version")
   # Labels are left to cert-manager's own chart there.
   mkdir -p "$tools/cert-manager"
   for crd in "$module"/deploy/crds/crd-*.yaml; do

@@ -42,9 +42,6 @@ jobs:
             ~/.cache/concordat/tools
           key: nightly-${{ matrix.part }}-${{ hashFiles('Cargo.lock', '.cargo/config.toml', '.config/last-release', 'scripts/*.sh', 'scripts/compatibility/compare') }}
           restore-keys: nightly-${{ matrix.part }}-
-      # In CI, `make test` fails without them.
-      - if: matrix.part == 'new-seed'
-        run: scripts/chart-tools.sh
       - if: matrix.part == 'packages'
         run: sudo apt-get -q update && sudo apt-get -qy install clang lld llvm
       - if: matrix.part == 'kubernetes'

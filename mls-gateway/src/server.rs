@@ -477,6 +477,7 @@ fn serve(
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(service_kit::status::DETAILS_DESCRIPTOR_SET)
             .with_service_name("concordat.gateway.v1.Gateway")
             .with_service_name("concordat.gateway.v1.DimlsGroups")
             .with_service_name("concordat.gateway.v1.People")

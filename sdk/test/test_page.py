@@ -1,4 +1,4 @@
-"""Follows docs/apps/getting-started.md and docs/apps/plain-grpc.md word for word, in empty folders outside the checkout.
+"""Follows docs/apps/getting-started.md and proto/README.md word for word, in empty folders outside the checkout.
 
 The other tests use the packages that it installs there.
 """
@@ -13,11 +13,11 @@ from pathlib import Path
 from programs import ROOT, Gateway
 
 PAGE = (ROOT / "docs/apps/getting-started.md").read_text()
-PLAIN_GRPC = (ROOT / "docs/apps/plain-grpc.md").read_text()
+PROTO = (ROOT / "proto/README.md").read_text()
 # A block of code, and what was said before it.
 STEP = re.compile(r"(?P<said>(?:(?!```).*\n)*)```(?P<language>\w+)\n(?P<code>(?:(?!```).*\n)*)```\n")
 FIRST = PAGE.split("\n## A first conversation\n")[1].split("\n## ")[0]
-SECTIONS = {section.split("\n")[0]: section for section in [*FIRST.split("\n### ")[1:], PLAIN_GRPC]}
+SECTIONS = {section.split("\n")[0]: section for section in [*FIRST.split("\n### ")[1:], PROTO]}
 
 
 class Reader(unittest.TestCase):

@@ -5,6 +5,8 @@ use std::{collections::HashMap, time::Duration};
 use bytes::Bytes;
 use prost::Message;
 use tonic::{Code, Status};
+/// The descriptors of the error details, for gRPC reflection. Without them, grpcurl shows an error's reason only as base64.
+pub use tonic_types::pb::FILE_DESCRIPTOR_SET as DETAILS_DESCRIPTOR_SET;
 use tonic_types::{ErrorDetails, StatusExt};
 
 /// The `domain` of every `ErrorInfo` of Concordat.

@@ -264,7 +264,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - { name: kubernetes, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }
 {{- end -}}
 
-{{/* One-off pods speak to nodes as an operator; .env, .volumes and .mounts are added, and .account takes the place of the release's. .then is
+{{/* One-off pods have the certificate of .role, or none if that is empty; .env, .volumes and .mounts are added, and .account takes the place of the release's. .then is
      a container that follows when the first one has succeeded. */}}
 {{- define "concordat.jobPod" -}}
 restartPolicy: {{ .restartPolicy }}

@@ -123,6 +123,10 @@ impl Delivery {
         let state = self.validator.check_new_group(info.clone()).await?;
         match &state {
             Some(state) => (first.leaves, first.extensions) = (Some(state.leaves()), state.extensions()),
+            None if is_demls && info.members.is_some() && self.access != Access::Everybody => {
+                let why = "a DeMLS group needs a cipher suite that this gateway can verify: use 1, 2, 3 or 7, or create an MLS group";
+                return Err(ParseError::new("group_info", Problem::Unexpected(why)).into());
+            }
             // Without a verified tree nobody could be told from a stranger in a DeMLS group.
             None if is_demls => first.claim = Some(BTreeSet::new()),
             None => {}

@@ -15,6 +15,8 @@ const LAST_RESORT: u16 = 10;
 pub struct ForgedKeyPackage {
     /// The identity in its basic credential.
     pub client: Vec<u8>,
+    /// The certificate (DER) of an X.509 credential, which takes the place of the basic one.
+    pub certificate: Option<Vec<u8>>,
     /// The key to which a Welcome is encrypted.
     pub init_key: Vec<u8>,
     /// The key of its leaf.
@@ -30,7 +32,8 @@ impl ForgedKeyPackage {
     pub fn new(client: impl AsRef<[u8]>) -> Self {
         let client = client.as_ref().to_vec();
         let [init_key, encryption_key] = [b"init", b"leaf"].map(|purpose| derive(&client, purpose));
-        Self { client, init_key, encryption_key, leaf_extensions: Vec::new(), extensions: vec![LAST_RESORT] }
+        let (certificate, leaf_extensions) = Default::default();
+        Self { client, certificate, init_key, encryption_key, leaf_extensions, extensions: vec![LAST_RESORT] }
     }
 
     /// The MLSMessage.
@@ -46,11 +49,19 @@ impl ForgedKeyPackage {
         let mut leaf = Vec::new();
         put_vector(&mut leaf, &self.encryption_key);
         put_vector(&mut leaf, signer.public_key().as_ref());
-        leaf.put_u16(1);
-        put_vector(&mut leaf, &self.client);
+        let (credential_type, credential) = match &self.certificate {
+            None => (1, self.client.clone()),
+            Some(certificate) => {
+                let mut chain = Vec::new();
+                put_vector(&mut chain, certificate);
+                (2, chain)
+            }
+        };
+        leaf.put_u16(credential_type);
+        put_vector(&mut leaf, &credential);
         let listed = [&self.leaf_extensions[..], &self.extensions].concat();
         // The versions, cipher suites, extensions, proposals and credentials.
-        for types in [&[1][..], &[1], &listed, &[], &[1]] {
+        for types in [&[1][..], &[1], &listed, &[], &[credential_type]] {
             put_vector(&mut leaf, &types.iter().flat_map(|kind| kind.to_be_bytes()).collect::<Vec<_>>());
         }
         // The source `key_package`, and a lifetime that does not end.

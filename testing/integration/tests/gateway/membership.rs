@@ -147,6 +147,19 @@ fn admins_only(admin: &str) -> Roles {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_demls_group_with_a_cipher_suite_that_cannot_be_verified_is_refused_for_that_reason() {
+    let (group, [_, _]) = Group::of(GroupKind::Demls, ["ann", "bob"]).await;
+    let mut cid = group.sign_in(Device::new("cid")).await;
+    let mut info = cid.member.create(b"P-521").to_vec();
+    // The suite follows the two versions and the wire format.
+    info[7] = 5;
+    let create = pb::CreateGroupRequest { kind: GroupKind::Demls.into(), ..create_request(info.into()) };
+    let refused = cid.device.calls(&group.gateway).create_group(create).await.unwrap_err();
+    assert_refused(&refused, Code::InvalidArgument, "MALFORMED");
+    assert!(refused.message().contains("cipher suite"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_devices_leaf_stays_due_when_its_name_is_used_again() {
     for kind in KINDS {
         let (mut group, [mut bob, mut stolen]) = Group::of(kind, ["bob", "ann;device=phone"]).await;

@@ -1,4 +1,4 @@
-//! A gateway behind real nginx and HAProxy, configured as docs/operate/proxies.md says and otherwise left at their defaults.
+//! A gateway behind real nginx, HAProxy and Traefik, configured as docs/operate/proxies.md says and otherwise left at their defaults.
 
 use std::{env, fs, io, path::PathBuf, process::Stdio, time::Duration};
 
@@ -77,6 +77,7 @@ impl Site {
         block
             .replace("listen 443", &format!("listen 127.0.0.1:{}", self.port))
             .replace("bind :443", &format!("bind 127.0.0.1:{}", self.port))
+            .replace("\":443\"", &format!("127.0.0.1:{}", self.port))
             .replace("gateway.example:7400", &self.gateway.address().to_string())
             .replace("gateway.example", "localhost")
             .replace("/etc/concordat/public", "/etc/concordat/gateway-1")
@@ -85,7 +86,8 @@ impl Site {
 
     /// Runs a proxy with `config` as its last argument. Nothing if it is not installed.
     async fn run(&self, program: &str, arguments: &[&str], config: &str) -> Option<tokio::process::Child> {
-        let file = self.dir.path().join("proxy.conf");
+        // Traefik goes by the file's extension.
+        let file = self.dir.path().join(if program == "traefik" { "traefik.yml" } else { "proxy.conf" });
         fs::write(&file, config).unwrap();
         let mut command = Command::new(program);
         command.env("PATH", format!("{}:/usr/sbin", env::var("PATH").unwrap_or_default()));
@@ -245,6 +247,21 @@ async fn calls_files_and_quiet_streams_pass_haproxy() {
     let defaults = "defaults\n timeout connect 5000\n timeout client 50000\n timeout server 50000\n";
     let config = format!("{defaults}{}", site.documented("haproxy"));
     let Some(_haproxy) = site.run("haproxy", &["-db", "-f"], &config).await else { return };
+    site.grpc_works().await;
+    site.grpc_web_works(site.port).await;
+    site.attachments_work().await;
+}
+
+#[tokio::test]
+async fn calls_files_and_quiet_streams_pass_traefik() {
+    let site = Site::start().await;
+    let config = format!("global: {{ checkNewVersion: false }}\n{}", site.documented("yaml"));
+    let Some(_traefik) = site.run("traefik", &["--configfile"], &config).await else { return };
+    until("Traefik has loaded its routes", async || {
+        let answer = GatewayClient::new(site.channel()).listen(ListenRequest::default()).await;
+        answer.is_err_and(|status| status.code() == tonic::Code::Unauthenticated)
+    })
+    .await;
     site.grpc_works().await;
     site.grpc_web_works(site.port).await;
     site.attachments_work().await;

@@ -165,6 +165,20 @@ async fn a_gateway_without_ordering_nodes_does_not_start() {
 }
 
 #[tokio::test]
+async fn reflection_describes_the_details_of_errors() {
+    let cluster = FakeCluster::start(1).await;
+    let gateway = gateway_with_admin(cluster.addresses()).await;
+    let mut reflection = ServerReflectionClient::new(channel(&gateway));
+    for symbol in ["google.rpc.ErrorInfo", "google.rpc.RetryInfo"] {
+        let message_request = Some(MessageRequest::FileContainingSymbol(symbol.into()));
+        let request = ServerReflectionRequest { host: String::new(), message_request };
+        let answers = reflection.server_reflection_info(tokio_stream::iter([request])).await.unwrap();
+        let answer = answers.into_inner().message().await.unwrap().unwrap().message_response;
+        assert!(matches!(answer, Some(MessageResponse::FileDescriptorResponse(_))), "{symbol}: {answer:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_gateway_tells_what_can_be_called() {
     let cluster = FakeCluster::start(1).await;
     let gateway = gateway_with_admin(cluster.addresses()).await;

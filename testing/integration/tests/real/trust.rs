@@ -78,6 +78,23 @@ async fn the_invitation_of_a_client_with_a_grease_extension_fails_with_its_name_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_invitation_of_a_client_with_an_x509_credential_fails_for_that_reason() {
+    let service = Service::start().await;
+    let (ann, mut subject) = (service.client("ann").await, rcgen::CertificateParams::default());
+    subject.distinguished_name.push(rcgen::DnType::CommonName, "bob");
+    let certificate = Some(subject.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().der().to_vec());
+    let package = ForgedKeyPackage { certificate, ..ForgedKeyPackage::new("bob") };
+    let upload = UploadKeyPackagesRequest { key_packages: vec![package.encode()], replace: false };
+    service.transport("bob").upload_key_packages(upload).await.unwrap();
+    for kind in KINDS {
+        let group = ann.create_group(NewGroup { kind, ..NewGroup::default() }).await.unwrap();
+        let error = ann.invite(&group, &[id("bob")]).await.unwrap_err().to_string();
+        assert!(error.contains("X.509") && error.ends_with("bob"), "{error}");
+    }
+    service.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn words_are_shown_under_a_name_only_if_that_client_submitted_them() {
     let service = Service::start().await;
     let (bob, mal) = (service.client("bob").await, service.client("mal").await);

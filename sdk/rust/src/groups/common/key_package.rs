@@ -20,7 +20,13 @@ pub(crate) fn read_key_package(crypto: &impl OpenMlsCrypto, invitee: &Invitee) -
     };
     let key_package: KeyPackageIn = key_package;
     let key_package = key_package.validate(crypto, ProtocolVersion::Mls10).map_err(|e| bad(&e))?;
-    if client_id_of(key_package.leaf_node().credential()) != invitee.client_id.0 {
+    let credential = key_package.leaf_node().credential();
+    if credential.credential_type() != CredentialType::Basic {
+        return Err(bad(
+            &"its credential is X.509 or of another type, and this library adds only basic ones",
+        ));
+    }
+    if client_id_of(credential) != invitee.client_id.0 {
         return Err(Error::ForeignKeyPackage);
     }
     Ok(key_package)
