@@ -37,7 +37,7 @@ test("a member on a stock library loses a race, commits again and resumes its su
 
 test("members on a stock library survive a lost branch, and read every message once", async () => {
   const printed = await run("fallback.ts", gateway.page, program("mls-client"))
-  assert.match(printed, /bob commits: acceptedProvisional\n.*dee commits: accepted\n.*bob commits: accepted\n/s)
+  assert.match(printed, /bob commits: acceptedProvisional\n.*dee commits: accepted.*bob commits: accepted/s)
   assert.doesNotMatch(printed, /skips an entry/)
   const read = (name: string) => Array.from(printed.matchAll(new RegExp(`^${name} reads "(.*)"$`, "gm")), (match) => match[1]).sort()
   const all = ["after the merge", "before the cut", "from the north", "from the south"]

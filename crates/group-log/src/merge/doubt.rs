@@ -2,11 +2,14 @@
 //!
 //! Invariant: such a roster is sure that a device is out only if a complete roster excludes it too. Its owner would otherwise remove a
 //! member as a repair, and the others would take that over. It errs towards removal in two cases: it counts a removal that older rosters
-//! refuse, and it refuses an invitation that only repeats one from before its start.
+//! refuse because of a decision from before its start, and it refuses an invitation that only repeats one from then.
 //!
-//! A doubt changes no value. It says that the value may be yes in a roster that has every decision.
+//! A doubt changes no value. It says that the value may be the opposite in a roster that has every decision.
 
-use super::{Act, Author, Decision, Device, Notice, Person, Refusal, Register, Roster};
+use std::collections::BTreeSet;
+
+use super::{Act, Author, Decision, Device, Notice, Person, Refusal, Register, Roster, Tree};
+use crate::roles::Right;
 
 /// How many registers can be in doubt. Any further one counts as sure, which is the restrictive choice.
 const MAX_DOUBTS: usize = 4096;
@@ -17,6 +20,34 @@ impl Roster {
         [Register::Member(device.person().clone()), Register::Device(device.clone())]
             .iter()
             .all(|register| self.allows(register) || self.doubts.contains(register))
+    }
+
+    /// Returns whether a decision that this roster could not judge may have taken a permission from the device.
+    pub(super) fn doubts_authority_of(&self, device: &Device) -> bool {
+        let own = device.person();
+        let mut sources = vec![Register::Member(own.clone()), Register::Device(device.clone())];
+        match self.allows(&Register::Admin(own.clone())) {
+            true => sources.push(Register::Admin(own.clone())),
+            false => sources.extend(Right::ALL.map(Register::Right)),
+        }
+        sources.iter().any(|register| self.allows(register) && self.doubts.contains(register))
+    }
+
+    /// A member who had read the whole log has committed this tree. A restriction that has not shown by then has not counted.
+    pub(super) fn confirm(&mut self, tree: &Tree) {
+        if self.doubts.is_empty() {
+            return;
+        }
+        let people = BTreeSet::from_iter(tree.people());
+        let is_shown = |register: &Register| match register {
+            Register::Member(person) | Register::Admin(person) | Register::Eligible(person) => {
+                people.contains(person)
+            }
+            Register::Device(device) => tree.devices.contains(device),
+            Register::Right(_) => true,
+        };
+        let doubts = std::mem::take(&mut self.doubts).into_iter();
+        self.doubts = doubts.filter(|register| !(self.allows(register) && is_shown(register))).collect();
     }
 
     /// Updates the doubts about an act that has just been folded. `verdict` is what this roster says about it, whatever its age.
@@ -33,8 +64,14 @@ impl Roster {
         let is_overridden =
             !restrictions.is_empty() && restrictions.iter().all(|of| !of.is_in(&decision.seen));
         let may_count = verdict.err().is_none_or(|reason| self.doubts_refusal(&decision.author, act, reason));
-        if act.allows() && (may_count || is_unknown) && !is_overridden {
-            self.doubt(register);
+        let may_have_counted = match act.allows() {
+            true => (may_count || is_unknown) && !is_overridden,
+            false => may_count && self.is_too_old(&decision.seen),
+        };
+        for register in act.registers() {
+            if may_have_counted && self.allows(&register) != act.allows() {
+                self.doubt(register);
+            }
         }
     }
 

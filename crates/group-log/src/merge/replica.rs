@@ -136,6 +136,9 @@ impl Replica {
             self.note_departures(seq, &mut before);
         }
         notices.extend(self.fold.roster.follow(position, &before, after));
+        if position > 0 && position + 1 == seq {
+            self.fold.roster.confirm(after);
+        }
         notices.extend(leaving.into_iter().flat_map(|person| self.fold.roster.report_lost_role(person)));
 
         // A leaf that is about to be replaced is still there after a resync, or a repair at position 0.
@@ -382,12 +385,25 @@ impl Replica {
             }
             _ => false,
         };
+        if matches!(outcome, Outcome::Lost(_)) && seq != Write::QUEUED && self.doubts_author_of(handshake) {
+            // It is then treated like the decision that has caused the doubt.
+            seen.position = 0;
+        }
         let author = match (is_retired, sets_first_roles) {
             (true, _) => Author::Retired(author.clone()),
             (false, true) => Author::Founder(author.clone()),
             (false, false) => Author::Device(author.clone()),
         };
         Some(Decision { entry: handshake.entry, author, acts, seen })
+    }
+
+    /// Returns whether older replicas may refuse a handshake, because of a decision that was too old for this one. Anybody may leave.
+    pub fn doubts_author_of(&self, handshake: &Handshake) -> bool {
+        let Purpose::Decision { author, .. } = &handshake.purpose else { return false };
+        let needs_permission = |act: &Act| *act != Act::Remove(author.person().clone());
+        handshake.is_commit
+            && handshake.acts().any(needs_permission)
+            && self.roster().doubts_authority_of(author)
     }
 
     /// Whether a proposal only repeats a leave that it has seen. It must not override an invitation that has followed the first one.

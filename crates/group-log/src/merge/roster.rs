@@ -24,7 +24,7 @@ pub struct Roster {
     pub(super) registers: BTreeMap<Register, Value>,
     /// Writes up to this sequence number may be unknown.
     pub(super) horizon: u64,
-    /// The registers that may be yes in a roster that has every decision.
+    /// The registers that may have the opposite value in a roster that has every decision.
     pub(super) doubts: BTreeSet<Register>,
     /// The members, each with their place in [`Roster::people`].
     members: BTreeMap<Person, u64>,
@@ -195,11 +195,11 @@ impl Roster {
                         .filter(|_| value.allows)
                         .map(overridden),
                 );
+                self.replace(register.clone(), position, act.allows());
                 // The decision that this roster has missed may have been undone by another.
                 if !act.allows() && matches!(register, Register::Member(_)) {
-                    self.doubt(register.clone());
+                    self.doubt(register);
                 }
-                self.replace(register, position, act.allows());
             }
         }
         self.put_first(after.people());
@@ -358,6 +358,9 @@ impl Roster {
     pub(super) fn replace(&mut self, register: Register, seq: u64, allows: bool) {
         let mut value = Value::since(seq, allows);
         value.decided = self.value(&register).decided;
+        if self.allows(&register) != allows {
+            self.doubts.remove(&register);
+        }
         self.set(register, value);
     }
 

@@ -36,14 +36,12 @@ async function invite(name: string, address: string): Promise<{ member: DemlsMem
   void member.follow()
   const until = async (line: RegExp) => {
     while (!lines.some((said) => line.test(said))) await once(member, "change")
-    lines.splice(0, lines.findIndex((said) => line.test(said)) + 1)
   }
   return { member, until }
 }
 
 await ann("identity", `ann-${run}`)
 await ann("create", "--kind", "demls")
-console.log(`group ${(await ann("status")).match(/\b[0-9a-f]{32,}\b/)?.[0]}`)
 const [bob, cid, dee] = [await invite("bob", gateways.south), await invite("cid", gateways.south), await invite("dee", gateways.north)]
 await ann("send", "before the cut")
 for (const { until } of [bob, cid, dee]) await until(/before the cut/)
@@ -71,7 +69,9 @@ for (const { until } of [bob, cid]) {
 console.log(`bob commits: ${await bob.member.update()}`)
 console.log(`bob sends: ${await bob.member.send("after the merge")}`)
 for (const { until } of [cid, dee]) await until(/after the merge/)
-for (const { until } of [bob, cid, dee]) await until(/keeps 1 of/)
+for (const { member } of [bob, cid, dee]) {
+  while (member.states.size > 1) await once(member, "change")
+}
 
 console.log(`Ann's history:\n${await ann("history")}`)
 await folder.remove()

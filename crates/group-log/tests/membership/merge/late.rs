@@ -56,6 +56,40 @@ proptest! {
     }
 }
 
+/// Fay joins the log after one ship has removed Dee. On another ship, Dee removes Fay afterwards.
+#[test]
+fn a_late_roster_counts_no_decision_of_somebody_whose_removal_it_could_not_judge() {
+    for steps_between in [&[][..], &["repairs"]] {
+        let (mut shore, mut first) = (Side::start(), Side::start());
+        first.act(1, "eve", "-dee");
+        shore.act_in_log(2, "ann", "+fay");
+        let mut second = shore.clone();
+        second.act(3, "dee", "-fay");
+        shore.act_in_log(4, "ann", "rotates");
+        shore.meet(&mut first);
+        steps_between.iter().for_each(|step| shore.act_in_log(5, "ann", step));
+        shore.meet(&mut second);
+        for replica in shore.late.iter().chain([&shore.log]) {
+            assert!(!replica.excludes(&device("fay/1")), "{steps_between:?}");
+        }
+    }
+}
+
+#[test]
+fn a_late_roster_trusts_a_member_again_whom_a_repair_has_kept() {
+    let (mut shore, mut first) = (Side::start(), Side::start());
+    first.act(1, "eve", "-dee");
+    first.act(2, "eve", "+dee");
+    shore.act_in_log(3, "ann", "+fay");
+    shore.meet(&mut first);
+    shore.act_in_log(4, "ann", "repairs");
+    let mut second = shore.clone();
+    second.act(5, "dee", "-fay");
+    shore.act_in_log(6, "ann", "rotates");
+    shore.meet(&mut second);
+    assert!(shore.late[0].excludes(&device("fay/1")));
+}
+
 #[test]
 fn a_replica_of_version_1_is_read_without_doubts() {
     let (mut shore, bob) = (Side::start(), device("bob/1"));

@@ -171,8 +171,11 @@ impl BranchWork<'_> {
                     may_retell: self.may_name_at_head(me.as_bytes(), &members, roles.as_ref()),
                 }
             }
-            // This client is a member only on a branch.
-            None => Judgement { holds: may_count && !is_lapsed, is_missed: false, may_retell: false },
+            // This client is a member only on a branch. No list saves a late name, because its copy needs the permission.
+            None => {
+                let is_lapsed = is_lapsed || (recorded.is_late && recorded.standing == Standing::Lapsed);
+                Judgement { holds: may_count && !is_lapsed, is_missed: false, may_retell: false }
+            }
         };
         let is_in_log = |at: StateId| self.is_in_log(&at) && self.states.contains(&at);
         if !judgement.holds && may_count && !recorded.is_late && self.is_only_name_on_offer(made, sender)? {
