@@ -23,6 +23,8 @@ const VERSION: u8 = 2;
 const VERSION_WITH_REPETITIONS: u8 = 3;
 /// Of a replica that has absences, which follow the repetitions.
 const VERSION_WITH_ABSENCES: u8 = 4;
+/// Of a replica that has unjudged restrictions, which follow the absences.
+const VERSION_WITH_UNJUDGED: u8 = 5;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -49,24 +51,37 @@ fn decode<T: Stored>(
 impl Replica {
     /// Encodes the replica of a log for storage.
     pub fn encode(&self) -> Vec<u8> {
-        let write =
-            |version| self.gone.write(self.fold.roster.doubts.write(self.write(Writer::new(version))));
-        match (self.repetitions.is_empty(), self.absences == Absences::default()) {
-            (true, true) => write(VERSION).finish(),
-            (false, true) => self.repetitions.write(write(VERSION_WITH_REPETITIONS)).finish(),
-            (_, false) => self.absences.write(self.repetitions.write(write(VERSION_WITH_ABSENCES))).finish(),
+        let version = match () {
+            () if !self.unjudged.is_empty() => VERSION_WITH_UNJUDGED,
+            () if self.absences != Absences::default() => VERSION_WITH_ABSENCES,
+            () if !self.repetitions.is_empty() => VERSION_WITH_REPETITIONS,
+            () => VERSION,
+        };
+        let mut writer = self.gone.write(self.fold.roster.doubts.write(self.write(Writer::new(version))));
+        if version >= VERSION_WITH_REPETITIONS {
+            writer = self.repetitions.write(writer);
         }
+        if version >= VERSION_WITH_ABSENCES {
+            writer = self.absences.write(writer);
+        }
+        if version >= VERSION_WITH_UNJUDGED {
+            writer = self.unjudged.write(writer);
+        }
+        writer.finish()
     }
 
     /// Decodes the output of [`Replica::encode`].
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
-        decode(("roster", VERSION_WITH_ABSENCES), bytes, |replica: &mut Self, reader, version| {
+        decode(("roster", VERSION_WITH_UNJUDGED), bytes, |replica: &mut Self, reader, version| {
             (replica.fold.roster.doubts, replica.gone) = (Stored::read(reader)?, Stored::read(reader)?);
             if version >= VERSION_WITH_REPETITIONS {
                 replica.repetitions = Stored::read(reader)?;
             }
             if version >= VERSION_WITH_ABSENCES {
                 replica.absences = Stored::read(reader)?;
+            }
+            if version >= VERSION_WITH_UNJUDGED {
+                replica.unjudged = Stored::read(reader)?;
             }
             Ok(())
         })
@@ -152,7 +167,7 @@ structs! {
     Value { allows, writes, decided }
     Tree { devices, roles }
     Known { entry, parent, author, is_commit, is_canonical }
-    Replica { fold, tree, awaited, known; gone; repetitions; absences }
+    Replica { fold, tree, awaited, known; gone; repetitions; absences; unjudged }
     Absences { returns, intruders }
     Intruder { anchor, person }
     Return { register, removed_at }

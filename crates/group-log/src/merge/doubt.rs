@@ -4,12 +4,9 @@
 //! member as a repair, and the others would take that over. It errs towards removal in two cases: it counts a removal that older rosters
 //! refuse because of a decision from before its start, and it refuses an invitation that only repeats one from then.
 //!
-//! A doubt changes no value. It says that the value may be the opposite in a roster that has every decision.
+//! A doubt changes no value. It says that the value may be yes in a roster that has every decision.
 
-use std::collections::BTreeSet;
-
-use super::{Act, Author, Decision, Device, Notice, Person, Refusal, Register, Roster, Tree};
-use crate::roles::Right;
+use super::{Act, Author, Decision, Device, Notice, Person, Refusal, Register, Roster};
 
 /// How many registers can be in doubt. Any further one counts as sure, which is the restrictive choice.
 const MAX_DOUBTS: usize = 4096;
@@ -22,56 +19,28 @@ impl Roster {
             .all(|register| self.allows(register) || self.doubts.contains(register))
     }
 
-    /// Returns whether a decision that this roster could not judge may have taken a permission from the device.
-    pub(super) fn doubts_authority_of(&self, device: &Device) -> bool {
-        let own = device.person();
-        let mut sources = vec![Register::Member(own.clone()), Register::Device(device.clone())];
-        match self.allows(&Register::Admin(own.clone())) {
-            true => sources.push(Register::Admin(own.clone())),
-            false => sources.extend(Right::ALL.map(Register::Right)),
-        }
-        sources.iter().any(|register| self.allows(register) && self.doubts.contains(register))
-    }
-
-    /// A member who had read the whole log has committed this tree. A restriction that has not shown by then has not counted.
-    pub(super) fn confirm(&mut self, tree: &Tree) {
-        if self.doubts.is_empty() {
-            return;
-        }
-        let people = BTreeSet::from_iter(tree.people());
-        let is_shown = |register: &Register| match register {
-            Register::Member(person) | Register::Admin(person) | Register::Eligible(person) => {
-                people.contains(person)
-            }
-            Register::Device(device) => tree.devices.contains(device),
-            Register::Right(_) => true,
-        };
-        let doubts = std::mem::take(&mut self.doubts).into_iter();
-        self.doubts = doubts.filter(|register| !(self.allows(register) && is_shown(register))).collect();
-    }
-
     /// Updates the doubts about an act that has just been folded. `verdict` is what this roster says about it, whatever its age.
-    pub(super) fn weigh(&mut self, decision: &Decision, act: &Act, verdict: Result<(), Refusal>) {
+    pub(super) fn weigh(
+        &mut self,
+        decision: &Decision,
+        act: &Act,
+        verdict: Result<(), Refusal>,
+        is_judged: bool,
+    ) {
         let register = act.main_register();
-        if verdict.is_ok() && !self.is_too_old(&decision.seen) && self.allows(&register) == act.allows() {
+        if verdict.is_ok() && is_judged && self.allows(&register) == act.allows() {
             return act.registers().iter().for_each(|register| _ = self.doubts.remove(register));
         }
         let value = self.value(&register);
         let restrictions =
             Vec::from_iter(value.writes.iter().filter(|of| !value.allows && of.entry.is_some()));
         // An earlier decision, from before this roster began, may have done the same.
-        let is_unknown = self.is_too_old(&decision.seen) && restrictions.is_empty();
+        let is_unknown = !is_judged && restrictions.is_empty();
         let is_overridden =
             !restrictions.is_empty() && restrictions.iter().all(|of| !of.is_in(&decision.seen));
         let may_count = verdict.err().is_none_or(|reason| self.doubts_refusal(&decision.author, act, reason));
-        let may_have_counted = match act.allows() {
-            true => (may_count || is_unknown) && !is_overridden,
-            false => may_count && self.is_too_old(&decision.seen),
-        };
-        for register in act.registers() {
-            if may_have_counted && self.allows(&register) != act.allows() {
-                self.doubt(register);
-            }
+        if act.allows() && (may_count || is_unknown) && !is_overridden {
+            self.doubt(register);
         }
     }
 

@@ -30,6 +30,7 @@ mod standing;
 mod statement;
 mod succession;
 mod tree;
+mod unjudged;
 
 pub use self::{
     decision::{Act, Author, Decision, Device, Person, Seen},

@@ -31,6 +31,8 @@ pub struct Replica {
     /// The newest handshakes that have repeated a decision.
     pub(super) repetitions: VecDeque<Repetition>,
     pub(super) absences: Absences,
+    /// The registers that a decision from before this replica began may have set to no, with the sequence number of the newest.
+    pub(super) unjudged: BTreeMap<Register, u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,8 +86,8 @@ impl Replica {
     /// Starts from the state at the sequence number `seq`. It has no opinion on decisions that were made without knowing that state.
     pub fn new(seq: u64, tree: Tree) -> Self {
         let fold = Provisional::new(Roster::new(seq, tree.people(), tree.roles.as_ref()), seq);
-        let (awaited, known, gone, repetitions, absences) = Default::default();
-        Replica { fold, tree, awaited, known, gone, repetitions, absences }
+        let (awaited, known, gone, repetitions, absences, unjudged) = Default::default();
+        Replica { fold, tree, awaited, known, gone, repetitions, absences, unjudged }
     }
 
     /// Returns the roster.
@@ -125,9 +127,9 @@ impl Replica {
         let staying: BTreeSet<_> = after.devices.iter().map(Device::person).collect();
         let leaving = Vec::from_iter(before.people().into_iter().filter(|person| !staying.contains(person)));
         // Gateways list a leaf as due once it has proposed to leave, even if a lost branch has invited its owner again.
-        let has_returned = |of: &&Device| {
-            position == 0 && !staying.contains(of.person()) && self.has_returned_on_branch(of.person())
-        };
+        let kept = BTreeSet::from_iter(&after.devices);
+        let has_returned =
+            |of: &&Device| position == 0 && !kept.contains(of) && self.has_returned_on_branch(of.person());
         let returned: Vec<_> = before.devices.iter().filter(has_returned).cloned().collect();
         self.awaited.extend(returned);
         let waiting: BTreeSet<_> = self.awaited.iter().map(Device::person).collect();
@@ -136,9 +138,6 @@ impl Replica {
             self.note_departures(seq, &mut before);
         }
         notices.extend(self.fold.roster.follow(position, &before, after));
-        if position > 0 && position + 1 == seq {
-            self.fold.roster.confirm(after);
-        }
         notices.extend(leaving.into_iter().flat_map(|person| self.fold.roster.report_lost_role(person)));
 
         // A leaf that is about to be replaced is still there after a resync, or a repair at position 0.
@@ -313,10 +312,16 @@ impl Replica {
             }
             self.await_old_leaves(decision);
             returns = self.returns_by(decision);
-            notices = match seq {
-                Write::QUEUED => self.fold.push(decision),
-                seq => self.fold.roster.merge(seq, decision),
-            };
+            if seq == Write::QUEUED {
+                notices = self.fold.push(decision);
+            } else {
+                let knows_author = is_canonical || !self.doubts_author_of(handshake);
+                notices = self.fold.roster.merge_if(knows_author, seq, decision);
+                // The tree shows what a winning commit does.
+                if !matches!(outcome, Outcome::Won(_)) {
+                    self.note_unjudged((seq, anchor), decision);
+                }
+            }
             self.await_devices(decision, &notices);
         }
         self.note_returns(returns);
@@ -385,25 +390,12 @@ impl Replica {
             }
             _ => false,
         };
-        if matches!(outcome, Outcome::Lost(_)) && seq != Write::QUEUED && self.doubts_author_of(handshake) {
-            // It is then treated like the decision that has caused the doubt.
-            seen.position = 0;
-        }
         let author = match (is_retired, sets_first_roles) {
             (true, _) => Author::Retired(author.clone()),
             (false, true) => Author::Founder(author.clone()),
             (false, false) => Author::Device(author.clone()),
         };
         Some(Decision { entry: handshake.entry, author, acts, seen })
-    }
-
-    /// Returns whether older replicas may refuse a handshake, because of a decision that was too old for this one. Anybody may leave.
-    pub fn doubts_author_of(&self, handshake: &Handshake) -> bool {
-        let Purpose::Decision { author, .. } = &handshake.purpose else { return false };
-        let needs_permission = |act: &Act| *act != Act::Remove(author.person().clone());
-        handshake.is_commit
-            && handshake.acts().any(needs_permission)
-            && self.roster().doubts_authority_of(author)
     }
 
     /// Whether a proposal only repeats a leave that it has seen. It must not override an invitation that has followed the first one.

@@ -24,7 +24,7 @@ pub struct Roster {
     pub(super) registers: BTreeMap<Register, Value>,
     /// Writes up to this sequence number may be unknown.
     pub(super) horizon: u64,
-    /// The registers that may have the opposite value in a roster that has every decision.
+    /// The registers that may be yes in a roster that has every decision.
     pub(super) doubts: BTreeSet<Register>,
     /// The members, each with their place in [`Roster::people`].
     members: BTreeMap<Person, u64>,
@@ -95,7 +95,13 @@ impl Roster {
     /// seen. That is the order of the log, except within a collection: its winning path comes first in the
     /// log, but may have seen a branch that loses.
     pub fn merge(&mut self, seq: u64, decision: &Decision) -> Vec<Notice> {
+        self.merge_if(true, seq, decision)
+    }
+
+    /// Like [`merge`](Roster::merge), but unless `knows_author`, the decision is treated as too old.
+    pub(super) fn merge_if(&mut self, knows_author: bool, seq: u64, decision: &Decision) -> Vec<Notice> {
         let Decision { entry, author, acts, seen } = decision;
+        let is_judged = knows_author && !self.is_too_old(seen);
         // Before any act takes effect, so that an admin can hand over and step down in one commit.
         let authority: Vec<_> = acts.iter().map(|act| self.check_authority(author, act)).collect();
         let mut notices = Vec::new();
@@ -103,7 +109,7 @@ impl Roster {
             let verdict = authority.and_then(|()| self.check_target(act));
             let refused = |reason| Notice::Refused { entry: *entry, act: act.clone(), reason };
             match verdict {
-                _ if self.is_too_old(seen) => {
+                _ if !is_judged => {
                     notices.push(refused(Refusal::TooOld));
                     self.watch(seq, decision, act);
                 }
@@ -118,7 +124,7 @@ impl Roster {
                 }
                 Ok(()) => notices.extend(self.apply(seq, decision, act)),
             }
-            self.weigh(decision, act, verdict);
+            self.weigh(decision, act, verdict, is_judged);
         }
         notices.extend(self.name_heir(seq).map(Notice::Heir));
         notices
@@ -195,11 +201,11 @@ impl Roster {
                         .filter(|_| value.allows)
                         .map(overridden),
                 );
-                self.replace(register.clone(), position, act.allows());
                 // The decision that this roster has missed may have been undone by another.
                 if !act.allows() && matches!(register, Register::Member(_)) {
-                    self.doubt(register);
+                    self.doubt(register.clone());
                 }
+                self.replace(register, position, act.allows());
             }
         }
         self.put_first(after.people());
@@ -358,9 +364,6 @@ impl Roster {
     pub(super) fn replace(&mut self, register: Register, seq: u64, allows: bool) {
         let mut value = Value::since(seq, allows);
         value.decided = self.value(&register).decided;
-        if self.allows(&register) != allows {
-            self.doubts.remove(&register);
-        }
         self.set(register, value);
     }
 

@@ -1,6 +1,9 @@
 //! A member who joins late removes nobody whom a complete roster has.
 
-use group_log::merge::{Act, Person, Replica};
+use group_log::{
+    EntryId, StateId,
+    merge::{Act, AuthorDevice, Handshake, Outcome, Person, Replica, Seen, Statement},
+};
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::{
@@ -76,18 +79,64 @@ fn a_late_roster_counts_no_decision_of_somebody_whose_removal_it_could_not_judge
 }
 
 #[test]
-fn a_late_roster_trusts_a_member_again_whom_a_repair_has_kept() {
+fn a_late_roster_counts_the_decisions_that_somebody_makes_after_reading_their_undone_removal() {
     let (mut shore, mut first) = (Side::start(), Side::start());
     first.act(1, "eve", "-dee");
     first.act(2, "eve", "+dee");
     shore.act_in_log(3, "ann", "+fay");
     shore.meet(&mut first);
-    shore.act_in_log(4, "ann", "repairs");
     let mut second = shore.clone();
     second.act(5, "dee", "-fay");
     shore.act_in_log(6, "ann", "rotates");
     shore.meet(&mut second);
     assert!(shore.late[0].excludes(&device("fay/1")));
+}
+
+fn lost(log: &mut Replica, (seq, anchor): (u64, u64), author: &str, acts: Vec<Act>, position: u64) {
+    let statement =
+        Statement { acts: acts.into_iter().collect(), seen: Seen { position, ..Seen::default() } };
+    let commit = Handshake::stated(EntryId([seq as u8; 32]), StateId([100; 32]), device(author), statement);
+    log.record(seq, anchor, &commit, Outcome::Lost(AuthorDevice::Current));
+}
+
+fn removal(name: &str) -> Act {
+    Act::Remove(device(name).person().clone())
+}
+
+#[test]
+fn a_member_who_states_an_old_position_puts_nobody_in_doubt() {
+    for (start, anchor) in [(1, 0), (1, 5), (5, 5)] {
+        let mut log = Replica::new(start, Side::start().tree);
+        lost(&mut log, (6, anchor), "eve", vec![removal("ann")], 0);
+        lost(&mut log, (7, 5), "ann", vec![removal("dee")], 5);
+        assert!(log.holds(&removal("dee")), "{start}, {anchor}");
+    }
+}
+
+#[test]
+fn a_stored_replica_keeps_its_newest_unjudged_restrictions() {
+    let counts = |log: &Replica| {
+        let mut log = Replica::decode(&log.encode()).unwrap();
+        lost(&mut log, (200, 5), "dee", vec![removal("ann")], 5);
+        log.holds(&removal("ann"))
+    };
+    let sample = include_bytes!("roster-5.sample");
+    let mut log = Replica::decode(sample).unwrap();
+    assert_eq!((sample[0], &log.encode()[..]), (5, &sample[..]));
+    for (seq, names) in [(7, 0..1023), (8, 1023..1024)] {
+        assert!(!counts(&log));
+        let others = names.map(|number| Act::Exclude(device(&format!("p{number}"))));
+        lost(&mut log, (seq, 1), "eve", others.collect(), 1);
+    }
+    assert!(counts(&log));
+}
+
+#[test]
+fn tmp_sample() {
+    let mut log = Replica::new(5, Side::start().tree);
+    lost(&mut log, (6, 1), "eve", vec![removal("dee")], 1);
+    std::fs::write("/work/main/crates/group-log/tests/membership/merge/roster-5.sample", log.encode())
+        .unwrap();
 }
 
 #[test]

@@ -365,6 +365,19 @@ fn replicas_of_any_age_let_an_invitation_outlast_the_repetition_of_a_leave_that_
 }
 
 #[test]
+fn a_device_that_loses_its_leaf_by_repeating_an_undone_leave_is_added_again_beside_its_siblings() {
+    let (bob, mut log) = (device("bob").person().clone(), Side::start().log);
+    record_lost(&mut log, 2, "bob/1", &[Act::Remove(bob.clone())], (1, &[]));
+    record_lost(&mut log, 3, "dee", &[Act::Invite(bob), Act::Admit(device("bob/1"))], (1, &[2]));
+    let (mut tree, link) = (Side::start().tree, |id| Handshake::link(EntryId([id; 32]), StateId([0; 32])));
+    let repair = Handshake { purpose: Purpose::Repair { position: 3 }, ..link(4) };
+    log.record(4, 1, &repair, Outcome::Won(&tree));
+    tree.devices.retain(|of| *of != device("bob/1"));
+    log.record(5, 4, &link(5), Outcome::Won(&tree));
+    assert_eq!(Vec::from_iter(log.awaited()), [&device("bob/1")]);
+}
+
+#[test]
 fn somebody_who_has_left_and_returned_can_leave_again() {
     let (eve, mut log) = (device("eve"), Side::start().log);
     let leave = |id: u8, anchor| {
