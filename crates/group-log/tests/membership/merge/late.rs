@@ -132,14 +132,6 @@ fn a_stored_replica_keeps_its_newest_unjudged_restrictions() {
 }
 
 #[test]
-fn tmp_sample() {
-    let mut log = Replica::new(5, Side::start().tree);
-    lost(&mut log, (6, 1), "eve", vec![removal("dee")], 1);
-    std::fs::write("/work/main/crates/group-log/tests/membership/merge/roster-5.sample", log.encode())
-        .unwrap();
-}
-
-#[test]
 fn a_replica_of_version_1_is_read_without_doubts() {
     let (mut shore, bob) = (Side::start(), device("bob/1"));
     shore.act_in_log(1, "ann", "-bob");

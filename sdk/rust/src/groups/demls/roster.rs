@@ -10,7 +10,7 @@ use group_log::{
 };
 use openmls::prelude::MlsGroup;
 
-use super::work::BranchWork;
+use super::{standing::includes, work::BranchWork};
 use crate::{
     error::Error,
     groups::common::{device_of, devices, roles},
@@ -148,7 +148,9 @@ impl BranchWork<'_> {
         self.fork.owed.clear();
         // The roster lacks their decisions, even if they have led to the same tree, unless it has begun in that very state.
         let is_welcome = self.fork.welcome.is_some_and(|welcome| welcome.state == state.0);
-        let kept = self.decided_roster().filter(|log| is_welcome && is_of_welcome(log));
+        // A leaf in the log shows that a roster which has this client out has missed its invitation.
+        let me = timeline::own_id(self.db)?;
+        let kept = self.decided_roster().filter(|log| is_welcome && is_of_welcome(log) && includes(log, &me));
         if let Some(tree) = self.look_if_held(state, tree_of)?
             && kept.is_none_or(|log| *log.tree() != tree)
         {
