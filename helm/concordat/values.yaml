@@ -145,6 +145,8 @@ nodes:
 gateways:
   enabled: true
   replicas: 2
+  # The cipher suites of new groups and new clients, with the preferred one first, for example [p384, p256]. Empty allows all.
+  cipherSuites: []
   # The lease: how many days these gateways can be offline, or on a slow uplink, without losing DeMLS messages (docs/operate/sites.md). Use
   # 0 for ordinary gateways. tls.renewBefore must be at least a week longer.
   awayDays: 0

@@ -63,6 +63,7 @@ async fn run_gateway(given: Given<Settings>) -> anyhow::Result<()> {
     parts.quotas = config.quotas;
     parts.pages = config.pages;
     parts.heartbeat = config.heartbeat;
+    parts.cipher_suites = config.cipher_suites.clone();
     parts.wakeups = config.push.map(wakeups).transpose()?;
     parts.files = config.files;
     parts.authenticator = secured.authenticator;

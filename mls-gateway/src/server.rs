@@ -39,6 +39,7 @@ use crate::{
     identity::{Authenticator, Devices, KeyRefreshLayer, Restrictions, TrustMetadata},
     limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, SCRUB_INTERVAL, SHUTDOWN_DEADLINE},
     metrics,
+    mls::AllowedSuites,
     paths::Paths,
     quota::{Meter, Quotas},
     readiness::{watch_cluster, watch_storage},
@@ -116,6 +117,8 @@ pub struct Parts {
     pub pages: Pages,
     /// How long a stream of events is quiet before it gets a heartbeat; zero for never.
     pub heartbeat: Duration,
+    /// The cipher suites of new groups and new clients.
+    pub cipher_suites: AllowedSuites,
     /// What it wakes devices with, if it does.
     pub wakeups: Option<WakeupParts>,
     /// How it serves attachments, if it does.
@@ -181,6 +184,7 @@ impl Parts {
             clock: SystemClock::shared(),
             pages: Pages::default(),
             heartbeat: HeartbeatLayer::default().0,
+            cipher_suites: AllowedSuites::default(),
             wakeups: None,
             files: None,
             away: None,
@@ -329,6 +333,7 @@ impl Gateway {
         let dimls = DimlsApi {
             store: streams,
             site: directory.site.clone(),
+            cipher_suites: parts.cipher_suites.clone(),
             meter: Arc::clone(&meter),
             drain: drain.clone(),
         };
@@ -339,6 +344,7 @@ impl Gateway {
             rosters,
             demls,
             access: if parts.members_only { Access::MembersOnly } else { Access::Everybody },
+            cipher_suites: parts.cipher_suites,
             meter,
             restrictions,
             directory,

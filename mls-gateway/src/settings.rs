@@ -21,6 +21,7 @@ use crate::{
     heartbeat::HEARTBEAT_SECONDS,
     identity::CLIENT_CLAIM,
     limits::{AWAY_DAYS_MAX, RELAY_PEERS_MAX},
+    mls::AllowedSuites,
     quota::{Quotas, Rate},
     secured::{ClientArgs, ClientCertificates, TOKEN_AUDIENCE},
     web::{Origin, Pages},
@@ -140,6 +141,10 @@ service_kit::settings! {
         /// keep it open; 0 disables heartbeats [default: 47].
         #[arg(long, env = "CONCORDAT_HEARTBEAT_SECONDS", value_name = "SECONDS")]
         pub heartbeat_seconds: Option<u32>,
+        /// Cipher suites that new groups and new clients may use, with the preferred one first: x25519, p256,
+        /// x25519-chacha, p384, or a suite's number. Comma-separated. If unset, all are allowed.
+        #[arg(long, env = "CONCORDAT_CIPHER_SUITES", value_delimiter = ',', value_name = "SUITE")]
+        pub cipher_suites: Option<Vec<String>>,
         /// Public push services that may receive push notifications: HOST, HOST:PORT, *.DOMAIN, or * for any
         /// host name. Repeatable; comma-separated in the environment. If neither this nor --push-private-host
         /// is set, Web Push is disabled.
@@ -288,6 +293,8 @@ pub struct Config {
     pub pages: Pages,
     /// How long a stream is quiet before it gets a heartbeat; zero for never.
     pub heartbeat: Duration,
+    /// The cipher suites of new groups and new clients.
+    pub cipher_suites: AllowedSuites,
     /// How devices are woken, if they are.
     pub push: Option<PushConfig>,
     /// How attachments are served, if they are.
@@ -382,6 +389,10 @@ impl Settings {
         {
             return Err(SettingsError::value("cluster_id", "32 hexadecimal digits", format_args!("{id:?}")));
         }
+        let cipher_suites = self.cipher_suites.unwrap_or_default().join(",").parse().map_err(|item| {
+            let names = public_group::Suite::ALL.map(public_group::Suite::name).join(", ");
+            SettingsError::value("cipher_suites", format!("{names} or a number"), format_args!("{item:?}"))
+        })?;
         let site = self.site.unwrap_or_default();
         if site.len() > NAME_BYTES {
             return Err(SettingsError::value("site", format!("at most {NAME_BYTES} bytes"), site.len()));
@@ -449,6 +460,7 @@ impl Settings {
             quotas,
             pages,
             heartbeat: Duration::from_secs(self.heartbeat_seconds.unwrap_or(HEARTBEAT_SECONDS).into()),
+            cipher_suites,
             push,
             files,
         })
@@ -482,6 +494,7 @@ mod tests {
             ("token_issuer", |s| s.token_issuer = Some("me".into())),
             ("client_certificates", |s| s.client_certificates = Some(ClientCertificates::Never)),
             ("push_host", |s| s.push_host = Some(vec!["https://push.example".into()])),
+            ("cipher_suites", |s| s.cipher_suites = Some(vec!["p521".into()])),
             ("push_private_host", |s| s.push_private_host = Some(vec!["*".into()])),
             ("vapid_contact", |s| s.vapid_key = Some("key.pem".into())),
             ("apns_key_id", |s| s.apns_key = Some("key.p8".into())),

@@ -92,6 +92,16 @@ class People(unittest.IsolatedAsyncioTestCase):
         await bob.next("removed", lambda event: event.member == "ann;device=laptop")
         self.assertEqual((await bobs.roles()).admins, ["bob"])
 
+    async def test_members_with_p384_talk_and_name_the_suite_that_an_invitee_lacks(self):
+        fay, gus = await self.meet("fay", cipher_suite="p384"), await self.meet("gus", cipher_suite="p384")
+        await self.meet("hal")
+        group = await fay.client.create()
+        await group.invite(["gus"])
+        await group.send("hello")
+        self.assertEqual((await gus.next("message")).group.cipher_suite(), "p384")
+        with self.assertRaisesRegex(ConcordatError, "suite p384, and the invitee has x25519"):
+            await group.invite(["hal"])
+
     async def test_a_state_is_encrypted_and_opens_with_its_key_only(self):
         state, key = new_folder() / "state", os.urandom(32)
         shows_text = lambda: any(b"the old mill" in path.read_bytes() for path in state.parent.iterdir())

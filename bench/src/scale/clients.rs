@@ -36,7 +36,8 @@ pub(super) async fn client(plan: &Plan, progress: &Progress) -> anyhow::Result<V
         // Where a gateway keeps DeMLS groups.
         options.gateway_args.extend(["--data-dir".into(), dir.path().join("gateway").display().to_string()]);
         let system = Concordat::start_as(options).await?;
-        let (clients, gateway) = (system.cluster.clients(), system.gateway()?);
+        let (mut clients, gateway) = (system.cluster.clients(), system.gateway()?);
+        clients.cipher_suite = Some(plan.cipher_suite.clone());
         let open = async |leaf: usize| {
             let (name, rng) = (at_leaf(leaf), Randomness::from_seed(plan.seed ^ leaf as u64));
             let file = (leaf < 2).then(|| dir.path().join(format!("{name}.state")));

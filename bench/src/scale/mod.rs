@@ -98,6 +98,9 @@ pub(crate) struct Options {
     /// For comparison: without TLS, tokens and access control. Commits are private, or opaque bytes that go straight to the nodes.
     #[arg(long)]
     bare: bool,
+    /// The cipher suite of the curve `client`.
+    #[arg(long, default_value = "x25519", value_parser = ["x25519", "p256", "x25519-chacha", "p384"])]
+    cipher_suite: String,
 }
 
 /// What grows.
@@ -129,6 +132,7 @@ pub(super) struct Plan {
     pub(super) subscribers: Vec<u64>,
     pub(super) shards: Vec<u32>,
     pub(super) client_members: Vec<u64>,
+    pub(super) cipher_suite: String,
     pub(super) devices: Vec<u64>,
     pub(super) path: Path,
     pub(super) window: Window,
@@ -146,6 +150,7 @@ pub(crate) struct Configuration {
     subscribers: Vec<u64>,
     shards: Vec<u32>,
     client_members: Vec<u64>,
+    cipher_suite: String,
     devices: Vec<u64>,
     path: Path,
     seconds: u64,
@@ -169,6 +174,7 @@ impl Options {
             groups.push(max_groups);
         }
         Ok(Plan {
+            cipher_suite: self.cipher_suite.clone(),
             curves: if self.curves.is_empty() {
                 Curve::value_variants().to_vec()
             } else {
@@ -217,6 +223,7 @@ impl Plan {
             subscribers: self.subscribers.clone(),
             shards: self.shards.clone(),
             client_members: self.client_members.clone(),
+            cipher_suite: self.cipher_suite.clone(),
             devices: self.devices.clone(),
             path: self.path,
             seconds: self.window.measured.as_secs(),

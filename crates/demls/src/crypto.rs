@@ -26,6 +26,7 @@ use openmls_traits::{
     random::OpenMlsRand,
     types::{Ciphersuite, CryptoError, HashType},
 };
+use public_group::Suite;
 
 use super::{
     epoch_keys::EpochKeys,
@@ -36,7 +37,18 @@ use super::{
     secret::Secret,
 };
 
-/// The ciphersuites that DeMLS groups may use: 0x0001, 0x0002 and 0x0003.
+/// Returns the ciphersuites that a group can use with this backend: 0x0001, 0x0002, 0x0003 and 0x0007, as far as it has them.
+///
+/// OpenMLS's `RustCrypto` has all primitives of 0x0007 and does not list it, so this always includes that one.
+pub fn ciphersuites(backend: &impl OpenMlsCrypto) -> Vec<Ciphersuite> {
+    let known = |suite: Suite| {
+        let known = Ciphersuite::try_from(suite as u16).ok()?;
+        (suite == Suite::P384 || backend.supports(known).is_ok()).then_some(known)
+    };
+    Suite::ALL.into_iter().filter_map(known).collect()
+}
+
+/// Those of the [`ciphersuites`] that use SHA-256: 0x0001, 0x0002 and 0x0003.
 pub const CIPHERSUITES: [Ciphersuite; 3] = [
     Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519,
     Ciphersuite::MLS_128_DHKEMP256_AES128GCM_SHA256_P256,

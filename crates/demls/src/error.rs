@@ -48,7 +48,7 @@ pub enum DemlsError {
     #[error("no stored state matches {0:?}")]
     UnknownEpoch(DemlsEpoch),
     /// This crate does not support the cipher suite.
-    #[error("ciphersuite {0:?} is not supported; expected one of 0x0001, 0x0002, 0x0003")]
+    #[error("ciphersuite {0:?} is not supported; expected one of 0x0001, 0x0002, 0x0003, 0x0007")]
     UnsupportedCiphersuite(Ciphersuite),
     /// The message was sent by this member. A member cannot process its own commit; use the state that was
     /// stored when the commit was created.

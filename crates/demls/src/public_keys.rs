@@ -21,12 +21,10 @@ use public_group::{Invalid, Suite};
 
 /// Returns whether HPKE can encrypt to `key`. Keys of other KEMs are left to the crypto provider.
 fn is_valid(kem: HpkeKemType, key: &[u8]) -> bool {
-    match kem {
-        HpkeKemType::DhKem25519 => Suite::X25519Aes.is_hpke_key(key),
-        HpkeKemType::DhKemP256 => Suite::P256.is_hpke_key(key),
-        HpkeKemType::DhKemP384 => Suite::P384.is_hpke_key(key),
-        _ => true,
-    }
+    let has_kem = |suite: &Suite| {
+        Ciphersuite::try_from(*suite as u16).is_ok_and(|suite| suite.hpke_kem_algorithm() == kem)
+    };
+    Suite::ALL.into_iter().find(has_kem).is_none_or(|suite| suite.is_hpke_key(key))
 }
 
 /// OpenMLS exposes the bytes of a node's key only through its encoding.

@@ -30,5 +30,5 @@ pub use epoch::Epoch;
 pub use error::{Invalid, Malformed};
 pub use group::{PublicGroup, VerifiedProposal};
 pub use rules::verify_key_package;
-pub use suite::{Digest, Suite};
+pub use suite::{Digest, Suite, key_package_reference};
 pub use tree::Tree;

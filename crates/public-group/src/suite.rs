@@ -1,10 +1,10 @@
-//! The public operations of the supported cipher suites (RFC 9420 sections 5.1 and 17.1).
+//! The table of cipher suites, and their public operations (RFC 9420 sections 5.1 and 17.1).
 
 use std::{ops::Deref, sync::LazyLock};
 
 use curve25519_dalek::constants::EIGHT_TORSION;
 use ed25519_dalek::Verifier;
-use sha2::{Digest as _, Sha256, Sha384};
+use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
 use crate::{codec::Sink, error::Invalid};
 
@@ -23,7 +23,7 @@ static X25519_SMALL_ORDER: LazyLock<Vec<[u8; 32]>> = LazyLock::new(|| {
     EIGHT_TORSION.iter().map(|point| point.to_montgomery().0).chain(around_p).collect()
 });
 
-/// A cipher suite whose hashes and signatures this crate can verify.
+/// A cipher suite that gateways verify, and that the client libraries can use in every kind of group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Suite {
     /// `MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519`
@@ -40,8 +40,7 @@ impl TryFrom<u16> for Suite {
     type Error = Invalid;
 
     fn try_from(id: u16) -> Result<Self, Invalid> {
-        let all = [Self::X25519Aes, Self::P256, Self::X25519ChaCha, Self::P384];
-        all.into_iter().find(|suite| *suite as u16 == id).ok_or(Invalid::UnsupportedSuite(id))
+        Self::ALL.into_iter().find(|suite| *suite as u16 == id).ok_or(Invalid::UnsupportedSuite(id))
     }
 }
 
@@ -74,7 +73,57 @@ impl Sink for Hasher {
     }
 }
 
+/// The KeyPackageRef (RFC 9420 section 5.2) of an encoded KeyPackage, also for suites that cannot be verified. It uses SHA-256 for a
+/// suite that is unknown.
+pub fn key_package_reference(package: &[u8], suite: u16, init_key_bytes: usize) -> Vec<u8> {
+    const ML_KEM_768: usize = 1184;
+    const ML_KEM_1024: usize = 1568;
+    const X_WING: usize = 1216;
+    let mut input = Vec::with_capacity(package.len() + 40);
+    for vector in [b"MLS 1.0 KeyPackage Reference", package] {
+        input.put_length(vector.len());
+        input.put(vector);
+    }
+    if let Ok(suite) = Suite::try_from(suite) {
+        return suite.hash(|hasher| hasher.put(&input)).to_vec();
+    }
+    // Post-quantum suites have no registered numbers yet. ts-mls and OpenMLS use the same ones for different suites, which the length of
+    // the key tells apart.
+    match (suite, init_key_bytes) {
+        (4..=6 | 0x0906, _) | (81 | 82 | 85 | 86, ML_KEM_1024) | (83 | 84 | 87 | 88, X_WING) => {
+            Sha512::digest(input).to_vec()
+        }
+        (0x0042 | 0x0907 | 0xf042, _) | (79..=81, ML_KEM_768) | (78 | 82, X_WING) => {
+            Sha384::digest(input).to_vec()
+        }
+        _ => Sha256::digest(input).to_vec(),
+    }
+}
+
 impl Suite {
+    /// All suites, with the default first.
+    pub const ALL: [Suite; 4] = [Self::X25519Aes, Self::P256, Self::X25519ChaCha, Self::P384];
+
+    /// Its name in settings, options and errors.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::X25519Aes => "x25519",
+            Self::P256 => "p256",
+            Self::X25519ChaCha => "x25519-chacha",
+            Self::P384 => "p384",
+        }
+    }
+
+    /// The suite with this name, in any case.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|suite| suite.name().eq_ignore_ascii_case(name.trim()))
+    }
+
+    /// The name of the suite with this number, or else the number.
+    pub fn describe(id: u16) -> String {
+        Self::try_from(id).map_or_else(|_| format!("{id:#06x}"), |suite| suite.name().into())
+    }
+
     pub(crate) fn hash_bytes(self) -> usize {
         if self == Self::P384 { 48 } else { 32 }
     }

@@ -34,6 +34,9 @@ data:
     {{- with .Values.gateways.awayDays }}
     away_days = {{ int . }}
     {{- end }}
+    {{- with .Values.gateways.cipherSuites }}
+    cipher_suites = {{ toJson . }}
+    {{- end }}
     {{- range $quota, $limit := .Values.gateways.quotas }}
     quota_{{ $quota }} = {{ int64 $limit }}
     {{- end }}
@@ -78,7 +81,7 @@ spec:
         app.kubernetes.io/component: gateway
         {{- with .Values.gateways.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        checksum/settings: {{ toJson (concat (list .Values.gateways.settings .Values.gateways.quotas .Values.gateways.mesh .Values.gateways.awayDays) $region) | sha256sum }}
+        checksum/settings: {{ toJson (concat (list .Values.gateways.settings .Values.gateways.quotas .Values.gateways.mesh .Values.gateways.awayDays) $region .Values.gateways.cipherSuites) | sha256sum }}
         {{- with .Values.gateways.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       serviceAccountName: {{ include "concordat.serviceAccount" . }}

@@ -40,6 +40,7 @@ gateways:
   ingress: { enabled: true, className: nginx, host: mls.example, tlsSecret: public-tls, annotations: { nginx.ingress.kubernetes.io/proxy-body-size: 1g } }
   route: { enabled: true, parentRefs: [{ name: public }], hostnames: [mls.example] }
   service: { type: LoadBalancer, port: 443, appProtocol: https, annotations: { example.com/lb: nlb } }
+  cipherSuites: [p384, p256]
   publicTest: { url: "https://mls.example", token: { secret: check-token } }
 backups:
   claim: backups

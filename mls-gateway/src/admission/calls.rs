@@ -32,6 +32,7 @@ const LARGE: usize = CLIENT_MESSAGE_BYTES_MAX;
 const CALLS: &[(&str, usize, Traffic)] = &[
     ("Gateway/NewGroupId", SMALL, Reads),
     ("Gateway/GetTime", SMALL, Reads),
+    ("Gateway/GetCipherSuites", SMALL, Reads),
     ("Gateway/CreateGroup", LARGE, Writes),
     ("Gateway/BeginGroup", LARGE, Writes),
     ("Gateway/Submit", LARGE, Writes),

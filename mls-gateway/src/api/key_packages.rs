@@ -48,7 +48,7 @@ impl Api {
         }
         self.meter.submission(owner)?;
         let now = self.clock.now_ms() / 1000;
-        let mut key_packages = Vec::with_capacity(got);
+        let (mut key_packages, mut suites) = (Vec::with_capacity(got), BTreeSet::new());
         for bytes in request.key_packages {
             let parsed = mls::key_package(&bytes, now)?;
             if parsed.client.is_some_and(|client| client != owner.as_bytes()) {
@@ -57,11 +57,21 @@ impl Api {
                      id: authenticate with the certificate or token of that client",
                 ));
             }
+            suites.insert(parsed.cipher_suite);
             key_packages.push(KeyPackage {
                 key_package_ref: parsed.key_package_ref,
                 key_package: bytes,
                 last_resort: parsed.last_resort,
             });
+        }
+        for suite in suites {
+            // Its existing groups need new KeyPackages, for example to add it again after a branch has lost.
+            if let Err(refusal) = self.cipher_suites.check("key_packages", suite) {
+                let held = self.directory.key_package_status(owner, owner).await?.key_packages;
+                if held.iter().all(|info| info.cipher_suite != u32::from(suite)) {
+                    return Err(refusal.into());
+                }
+            }
         }
         let upload =
             UploadKeyPackages { client_id: owner.to_bytes(), key_packages, replace: request.replace };

@@ -76,6 +76,15 @@ impl Gateway for Api {
         Ok(Response::new(pb::NewGroupIdResponse { group_id }))
     }
 
+    async fn get_cipher_suites(
+        &self,
+        request: Request<pb::GetCipherSuitesRequest>,
+    ) -> Result<Response<pb::GetCipherSuitesResponse>, Status> {
+        self.client(&request)?;
+        let cipher_suites = self.cipher_suites.ids().iter().copied().map(u32::from).collect();
+        Ok(Response::new(pb::GetCipherSuitesResponse { cipher_suites }))
+    }
+
     async fn get_time(
         &self,
         request: Request<pb::GetTimeRequest>,

@@ -91,6 +91,7 @@ impl Delivery {
     ) -> Result<log::Accepted, GatewayError> {
         let info = mls::group_info(&request.group_info)?;
         info.require_whole()?;
+        self.cipher_suites.check("group_info", info.cipher_suite())?;
         let (group_id, epoch) = (info.group_id.clone(), info.epoch);
         self.meter.submission(&author)?;
         let _under_way = self.meter.group(&group_id, request.group_info.len())?;

@@ -54,6 +54,7 @@ pub(crate) struct Delivery {
     /// DeMLS groups, if this gateway serves any.
     pub(crate) demls: Option<Arc<Registry>>,
     pub(crate) access: Access,
+    pub(crate) cipher_suites: crate::mls::AllowedSuites,
     pub(crate) meter: Arc<Meter>,
     pub(crate) restrictions: Arc<Restrictions>,
     pub(crate) directory: Arc<Directory>,

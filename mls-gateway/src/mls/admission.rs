@@ -25,6 +25,16 @@ impl PublicState {
     ) -> Result<(), CommitInvalid> {
         let Ok(message) = public(message) else { return Ok(()) };
         self.group.check_submission(&message).map_err(|error| CommitInvalid::new(kind, error))?;
+        let suite = self.current().context().cipher_suite;
+        let claimed_leaves = unverified.into_iter().flat_map(GroupInfoIn::leaves);
+        if self
+            .new_leaves(&message)
+            .chain(claimed_leaves)
+            .any(|leaf| !leaf.capabilities.cipher_suites.contains(suite))
+            && self.has_client_library()
+        {
+            return Err(CommitInvalid::new(kind, Invalid::SuiteNotListed));
+        }
         let claimed = || unverified?.leaves().find_map(|leaf| leaf.extensions.grease());
         match self.grease_in(&message).or_else(claimed).filter(|_| self.has_member_that_rejects_grease()) {
             Some(grease) => Err(CommitInvalid::new(
@@ -36,6 +46,15 @@ impl PublicState {
             )),
             None => Ok(()),
         }
+    }
+
+    fn new_leaves<'a>(&'a self, message: &'a PublicMessage<'a>) -> impl Iterator<Item = LeafNode<'a>> {
+        let proposed = self.group.readable_proposals(message).filter_map(|proposal| match proposal {
+            Proposal::Add(package) => Some(package.leaf_node),
+            Proposal::Update(leaf) => Some(leaf),
+            _ => None,
+        });
+        proposed.chain(message.path().map(|path| path.leaf_node))
     }
 
     /// The type of a GREASE extension in a leaf or a KeyPackage of the message.

@@ -75,6 +75,10 @@ impl GroupInfoIn {
         Parsed::stored(&self.bytes).expect("the GroupInfo was parsed before")
     }
 
+    pub(crate) fn cipher_suite(&self) -> u16 {
+        self.parsed().info.context.cipher_suite
+    }
+
     /// Rejects a GroupInfo whose ratchet tree is omitted, where the tree cannot be restored.
     pub(crate) fn require_whole(&self) -> Result<(), ParseError> {
         let problem = Problem::Unexpected(

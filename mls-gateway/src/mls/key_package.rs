@@ -2,11 +2,9 @@
 
 use bytes::Bytes;
 use public_group::{
-    Invalid, verify_key_package,
+    Invalid, key_package_reference, verify_key_package,
     wire::{KeyPackage, Message},
 };
-use sha2::{Digest, Sha256, Sha384, Sha512};
-use tls_codec::vlen::write_length;
 
 use super::{
     credential::client_of,
@@ -21,6 +19,8 @@ pub struct ParsedKeyPackage {
     pub key_package_ref: Bytes,
     /// It may be used more than once (RFC 9420 section 16.8).
     pub last_resort: bool,
+    /// The number of its cipher suite.
+    pub cipher_suite: u16,
     /// The id of the client that its credential names, if a rule for that is known.
     pub client: Option<Vec<u8>>,
 }
@@ -52,6 +52,7 @@ pub fn key_package(bytes: &Bytes, now: u64) -> Result<ParsedKeyPackage, ParseErr
     Ok(ParsedKeyPackage {
         key_package_ref: reference_of(&package).into(),
         last_resort: read.last_resort,
+        cipher_suite: package.cipher_suite,
         client: client_of(package.leaf_node.credential),
     })
 }
@@ -66,37 +67,17 @@ impl ParsedKeyPackage {
 
 /// The KeyPackageRef of a KeyPackage.
 pub(super) fn reference_of(package: &KeyPackage<'_>) -> Vec<u8> {
-    reference(package.encoded, package.cipher_suite, package.init_key.len())
-}
-
-/// Lengths of public keys, in bytes.
-const ML_KEM_768: usize = 1184;
-const ML_KEM_1024: usize = 1568;
-const X_WING: usize = 1216;
-
-/// RFC 9420 section 5.2, with the hash of the cipher suite; SHA-256 where that is not known.
-fn reference(package: &[u8], cipher_suite: u16, init_key_bytes: usize) -> Vec<u8> {
-    let mut input = Vec::with_capacity(package.len() + 40);
-    for vector in [b"MLS 1.0 KeyPackage Reference", package] {
-        write_length(&mut input, vector.len()).expect("a message is shorter than the longest vector");
-        input.extend_from_slice(vector);
-    }
-    // Post-quantum suites have no registered numbers yet. ts-mls and OpenMLS use the same ones for different suites, which the length of
-    // the key tells apart.
-    match (cipher_suite, init_key_bytes) {
-        (4..=6 | 0x0906, _) | (81 | 82 | 85 | 86, ML_KEM_1024) | (83 | 84 | 87 | 88, X_WING) => {
-            Sha512::digest(input).to_vec()
-        }
-        (7 | 0x0042 | 0x0907 | 0xf042, _) | (79..=81, ML_KEM_768) | (78 | 82, X_WING) => {
-            Sha384::digest(input).to_vec()
-        }
-        _ => Sha256::digest(input).to_vec(),
-    }
+    key_package_reference(package.encoded, package.cipher_suite, package.init_key.len())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Lengths of public keys, in bytes.
+    const ML_KEM_768: usize = 1184;
+    const ML_KEM_1024: usize = 1568;
+    const X_WING: usize = 1216;
 
     #[test]
     fn a_reference_has_the_hash_of_its_suite_also_where_two_libraries_share_a_number() {
@@ -119,7 +100,7 @@ mod tests {
             (0x0a0a, 32, 32),
         ] {
             assert_eq!(
-                reference(b"package", suite, key_bytes).len(),
+                key_package_reference(b"package", suite, key_bytes).len(),
                 hash_bytes,
                 "suite {suite}, a key of {key_bytes} bytes"
             );

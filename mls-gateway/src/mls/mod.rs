@@ -2,6 +2,7 @@
 //! membership rules. This module has no secrets and does not read the log; `validation` does that.
 
 mod admission;
+mod allowed_suites;
 mod credential;
 mod effect;
 mod evidence;
@@ -16,6 +17,7 @@ mod staged;
 mod tests;
 
 pub(crate) use admission::{admit_demls_commit, admit_dimls_item};
+pub use allowed_suites::AllowedSuites;
 pub use credential::client_of;
 pub use effect::TreeView;
 pub(crate) use evidence::{only_concerns, without_state};

@@ -34,12 +34,15 @@ def replace(source: str, pattern: str, replacement: str) -> str:
 
 
 def with_released_connect(source: str) -> str:
-    """On the JVM, the parameter `tokenSource` makes another method. Java, and Kotlin that is already compiled, call the one without it."""
-    overload = (
-        r"\g<0>\n\n    /** Like the other `connect`, without a `tokenSource`. */\n    @Throws(ConcordatException::class)"
-        r"\n    \1): Client = connect(id, state, gateway, token, ca, device, stateKey, requireEncryptedState, null)\n"
-    )
-    return replace(source, r"(suspend fun `connect`\([^)]*), `tokenSource`.*?\n    \}", overload)
+    """On the JVM, each new parameter makes another method. Java, and Kotlin that is already compiled, call the ones without it."""
+    released = "id, state, gateway, token, ca, device, stateKey, requireEncryptedState"
+    for parameter, arguments in (("tokenSource", f"{released}, null, null"), ("cipherSuite", f"{released}, tokenSource, null")):
+        overload = (
+            rf"\g<0>\n\n    /** Like the other `connect`, without `{parameter}` and what follows it. */\n    @Throws(ConcordatException::class)"
+            rf"\n    \1): Client = connect({arguments})\n"
+        )
+        source = replace(source, rf"(suspend fun `connect`\([^)]*), `{parameter}`.*?\n    \}}", overload)
+    return source
 
 
 def main(file: Path) -> None:

@@ -73,7 +73,10 @@ impl Client {
     /// `device` names this device, such as `phone`. Its client id is then `ann;device=phone`, and it joins the person's groups by itself.
     /// `state_key` is 32 random bytes that encrypt the state. A plain state is converted or, with `require_encrypted_state`, refused.
     /// `token_source` is a callback that takes the place of `token`. No token is written to disk.
-    #[uniffi::constructor(default(gateway = None, token = None, ca = None, device = None, state_key = None, require_encrypted_state = false, token_source = None))]
+    ///
+    /// `cipher_suite` is `x25519`, `p256`, `x25519-chacha` or `p384`, for this device and all its groups. The default for a new device is the one
+    /// that the gateway prefers, or else `x25519`. A state with another suite is refused.
+    #[uniffi::constructor(default(gateway = None, token = None, ca = None, device = None, state_key = None, require_encrypted_state = false, token_source = None, cipher_suite = None))]
     #[allow(clippy::too_many_arguments, reason = "callers pass them by name")]
     pub async fn connect(
         id: String,
@@ -85,10 +88,12 @@ impl Client {
         state_key: Option<Vec<u8>>,
         require_encrypted_state: bool,
         token_source: Option<Arc<dyn TokenSource>>,
+        cipher_suite: Option<String>,
     ) -> Result<Arc<Self>, ConcordatError> {
         let token = Token::new(token, token_source);
         let mut options = options(id, state, gateway, token.clone(), ca, state_key);
         (options.device, options.require_encrypted_state) = (device, require_encrypted_state);
+        options.cipher_suite = cipher_suite;
         work(async move {
             let (core, app, events) = Core::open(options, token).await?;
             Ok(Arc::new(Client {

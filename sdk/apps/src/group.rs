@@ -109,6 +109,11 @@ impl Group {
         self.id.to_string()
     }
 
+    /// The name of its cipher suite, which is that of this device.
+    pub fn cipher_suite(&self) -> Result<String, ConcordatError> {
+        Ok(self.core.app()?.cipher_suite())
+    }
+
     /// What this client knows of the group.
     pub async fn state(&self) -> Result<GroupState, ConcordatError> {
         self.run(async move |group| group.state().map(Into::into)).await

@@ -84,7 +84,7 @@ pub use ::demls;
 pub use client::{
     Change, ChangeKind, Client, Counters, Device, FailedChange, GroupSetup, Invitation, Invited,
     KeyPackageCount, KeyPolicy, MemberKey, NewGroup, NotInvited, Options, Running, Sent, Transient,
-    WaitingChange, WaitingMessage, WaitingState,
+    WaitingChange, WaitingMessage, WaitingState, cipher_suites,
 };
 pub use concordat_proto::log::v1::PushSubscription;
 pub use group_log::{

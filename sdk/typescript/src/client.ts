@@ -117,12 +117,12 @@ export class Client {
     let client: Client
     try {
       check(options)
-      const wantsCore = options.device !== undefined || options.invitations === "ask"
+      const wantsCore = options.device !== undefined || options.invitations === "ask" || options.cipherSuite !== undefined
       // Taking the ownership writes to the store.
-      if (wantsCore && (options.engine || !hasCore)) throw needsCore("`device` or `invitations`")
+      if (wantsCore && (options.engine || !hasCore)) throw needsCore("`device`, `invitations` or `cipherSuite`")
       first = await ownership.acquire(reopen ? given : borrowed(given))
       if (await isOfFormat1(first, options)) {
-        if (wantsCore) throw needsCore("`device` or `invitations`")
+        if (wantsCore) throw needsCore("`device`, `invitations` or `cipherSuite`")
         client = new Client(await (await import("./legacy/client.js")).Client.open(first, transport, options, closed))
       } else {
         client = await Client.onCore(options, async (tell) => Host.open(await nextState(), transport, options, tell), transport)

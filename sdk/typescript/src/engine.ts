@@ -4,6 +4,8 @@
 export interface MlsEngine {
   /** Stored beside keys and states, so that no other engine tries to read them. It changes when their encoding does. */
   readonly name: string
+  /** The name of its cipher suite, which groups show. */
+  readonly cipherSuite?: string
   /** A signature key for a client that names itself so in a basic credential. */
   newIdentity(clientId: Uint8Array): Promise<Uint8Array>
   newKeyPackage(identity: Uint8Array, untilMs: number, isLastResort: boolean): Promise<OwnKeys>

@@ -111,6 +111,8 @@ export interface Group {
   readonly id: string
   /** Its kind, which never changes. */
   readonly kind: GroupKind
+  /** The name of its cipher suite, which is that of this device, such as `x25519`. */
+  readonly cipherSuite: string
   /** Whether this client is a member. */
   readonly status: GroupStatus
   /** The MLS epoch. In a DiMLS group, that of this client's own Send Group. */

@@ -19,6 +19,11 @@ export interface ClientOptions {
   readonly requireEncryptedState?: boolean
   /** 32 secret bytes that all devices of the person have. They then share verified keys, and encrypt their read positions. Not stored. */
   readonly accountKey?: Uint8Array
+  /**
+   * The cipher suite of this device and all its groups. A state with another one is refused. Default for a new device: the one that the
+   * gateway prefers, or else `x25519`. With `engine`, pass the suite to `tsMls` instead.
+   */
+  readonly cipherSuite?: "x25519" | "p256" | "x25519-chacha" | "p384"
   /** A JWT, or a function that returns a valid one for every call. A development gateway needs none. */
   readonly token?: Token
   /** The timeout of a call with its retries, in milliseconds. A message or change that times out stays queued. Default: 30 000. */

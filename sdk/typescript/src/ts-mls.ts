@@ -42,6 +42,13 @@ const SKIPPED_MESSAGES = 2000
 
 const DEFAULT_CIPHERSUITE: CiphersuiteName = "MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519"
 
+const SHORT_NAMES: Partial<Record<CiphersuiteName, string>> = {
+  [DEFAULT_CIPHERSUITE]: "x25519",
+  MLS_128_DHKEMP256_AES128GCM_SHA256_P256: "p256",
+  MLS_128_DHKEMX25519_CHACHA20POLY1305_SHA256_Ed25519: "x25519-chacha",
+  MLS_256_DHKEMP384_AES256GCM_SHA384_P384: "p384",
+}
+
 /** MLS by ts-mls. All members of a group use its ciphersuite. */
 export function tsMls(ciphersuite: CiphersuiteName = DEFAULT_CIPHERSUITE): MlsEngine {
   return new Engine(ciphersuite)
@@ -127,11 +134,13 @@ function config(pastEpochs: number): ClientConfig {
 
 class Engine implements MlsEngine {
   readonly name: string
+  readonly cipherSuite: string
   readonly #suite: CiphersuiteName
   #crypto: Promise<CiphersuiteImpl> | undefined
 
   constructor(suite: CiphersuiteName) {
     this.#suite = suite
+    this.cipherSuite = SHORT_NAMES[suite] ?? suite
     this.name = `ts-mls 1 ${suite}`
   }
 

@@ -3,9 +3,9 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use mls_client::{
-    Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, KeyPolicy, Options, Randomness, Store,
-    SystemClock,
+    Client, ClientId, GrpcTransport, KeyPolicy, Options, Randomness, Store, SystemClock,
     app::{self, App, Error, ErrorReason, Event, EventKind, Events, Invitations, TaskProgress},
+    cipher_suites,
     dimls::remote::Remote,
     runtime::yield_now,
     store::Opening,
@@ -44,12 +44,12 @@ impl Open {
         let mut store = open_store().await?;
         // A migration may have erased text, and a crash may have left used keys.
         file::erase();
-        if Identity::load(&store)?.is_none() {
-            Identity::create(
-                &mut store,
-                ClientId::new(given.id).map_err(Error::malformed)?,
-                DEFAULT_CIPHERSUITE,
-            )?;
+        let (id, host) = (ClientId::new(given.id).map_err(Error::malformed)?, Arc::new(ThroughHost));
+        let transport = Arc::new(GrpcTransport::hosted(host.clone()));
+        cipher_suites::load_or_create(&mut store, id, given.cipher_suite.as_deref())?;
+        if given.cipher_suite.is_none() {
+            let patience = cipher_suites::PATIENCE.min(Duration::from_millis(given.patience_ms));
+            cipher_suites::follow_gateway(&mut store, &*transport, patience).await?;
         }
         let options = Options {
             patience: Duration::from_millis(given.patience_ms),
@@ -62,8 +62,7 @@ impl Open {
             keys.renew_after = (keys.key_package_lifetime * 2 / 3).min(4 * keys.renew_after);
         }
         // Opening the client erases what has expired.
-        let (erasures, host) = (store.erasures()?, Arc::new(ThroughHost));
-        let transport = Arc::new(GrpcTransport::hosted(host.clone()));
+        let erasures = store.erasures()?;
         let client = Client::with_key_policy(
             store,
             transport,

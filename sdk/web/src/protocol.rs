@@ -39,6 +39,7 @@ pub(crate) enum Input {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Settings {
     pub(crate) id: Bytes,
+    pub(crate) cipher_suite: Option<String>,
     pub(crate) patience_ms: u64,
     pub(crate) key_packages: u32,
     pub(crate) key_lifetime_ms: Option<u64>,

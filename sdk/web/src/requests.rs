@@ -43,7 +43,7 @@ pub(crate) async fn answer(app: &App, kept_messages: usize, request: Request) ->
         }
         Request::TakeNotifications => Reply::Found(app.take_notifications()?),
         Request::EncryptAttachment { data, filename, content_type } => {
-            Reply::File(app::encrypt_attachment(&data, &filename, &content_type)?)
+            Reply::File(app.encrypt_attachment(&data, &filename, &content_type)?)
         }
         Request::DecryptAttachment { attachment, ciphertext } => {
             Reply::Bytes(app::decrypt_attachment(&attachment, &ciphertext)?.into())

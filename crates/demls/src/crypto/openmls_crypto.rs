@@ -9,22 +9,20 @@ use openmls_traits::{
     },
 };
 
-use super::{Backend, CIPHERSUITES, DemlsCrypto, EpochSecret, Path, Placeholder, Role};
+use super::{Backend, DemlsCrypto, EpochSecret, Path, Placeholder, Role, ciphersuites};
 use crate::{error::DemlsError, kdf::KdfLabel, public_keys, secret::Secret};
 
 impl<B: Backend> OpenMlsCrypto for DemlsCrypto<'_, B> {
     fn supports(&self, ciphersuite: Ciphersuite) -> Result<(), CryptoError> {
-        if !CIPHERSUITES.contains(&ciphersuite) {
+        if !self.supported_ciphersuites().contains(&ciphersuite) {
             self.fail(&mut self.seen(), DemlsError::UnsupportedCiphersuite(ciphersuite));
             return Err(CryptoError::UnsupportedCiphersuite);
         }
-        self.backend.supports(ciphersuite)
+        Ok(())
     }
 
     fn supported_ciphersuites(&self) -> Vec<Ciphersuite> {
-        let mut suites = self.backend.supported_ciphersuites();
-        suites.retain(|suite| CIPHERSUITES.contains(suite));
-        suites
+        ciphersuites(self.backend)
     }
 
     fn hkdf_extract(&self, hash: HashType, salt: &[u8], ikm: &[u8]) -> Result<SecretVLBytes, CryptoError> {

@@ -7,7 +7,7 @@ use crate::common::*;
 
 #[test]
 fn every_supported_ciphersuite_carries_a_group_through_its_life() {
-    for suite in demls::CIPHERSUITES {
+    for suite in demls::crypto::ciphersuites(&Client::new("").crypto) {
         let [alice, bob, carol] = ["alice", "bob", "carol"].map(|name| Client::with_suite(name, suite));
         for policy in POLICIES {
             let mut groups = group_of(policy, &[&alice, &bob]);
@@ -36,7 +36,7 @@ fn every_supported_ciphersuite_carries_a_group_through_its_life() {
 
 #[test]
 fn other_ciphersuites_are_refused_by_name() {
-    let suite = Ciphersuite::MLS_256_DHKEMP384_AES256GCM_SHA384_P384;
+    let suite = Ciphersuite::MLS_256_DHKEMP521_AES256GCM_SHA512_P521;
     let client = Client::new("alice");
     let config = MlsGroupCreateConfig::builder().ciphersuite(suite).build();
     let created = DemlsGroup::create(

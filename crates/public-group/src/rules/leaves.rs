@@ -32,7 +32,8 @@ pub(crate) fn verify_leaf(
 /// Checks that a leaf's capabilities cover the cipher suite and everything that the leaf itself uses.
 pub(crate) fn check_leaf(leaf: &LeafNode<'_>, suite: Suite) -> Result<(), Invalid> {
     let listed = &leaf.capabilities;
-    // Section 7.3 omits this check, but OpenMLS members make it. They do not support suite 7, for which some implementations fail it.
+    // Section 7.3 omits this check, but OpenMLS members make it. Some implementations of suite 7 fail it, so gateways
+    // make it there only in groups of the client libraries.
     let lists_suite = suite == Suite::P384 || listed.cipher_suites.contains(suite as u16);
     ensure(listed.versions.contains(MLS10) && lists_suite, Invalid::SuiteNotListed)?;
     ensure(listed.credentials.contains(leaf.credential.kind), Invalid::CredentialType)?;

@@ -10,13 +10,15 @@ use serde::Serialize;
 use service_kit::rng::Randomness;
 use sha2::{Digest, Sha256};
 
-use super::{Attachment, Error, ErrorReason, safe};
+use super::{App, Attachment, Error, ErrorReason, safe};
 use crate::{
-    content::{AES_128_GCM, External, SHA_256},
+    content::{AES_128_GCM, AES_256_GCM, External, SHA_256},
     limits::MAX_ATTACHMENT_BYTES,
 };
 
-const KEY_BYTES: usize = 16;
+/// The algorithms for files: the length of the key, which tells them apart, and the number in a message.
+const AEADS: [(usize, AeadType, u16); 2] =
+    [(16, AeadType::Aes128Gcm, AES_128_GCM), (32, AeadType::Aes256Gcm, AES_256_GCM)];
 const NONCE_BYTES: usize = 12;
 pub(super) const TAG_BYTES: usize = 16;
 pub(super) const MAX_CIPHERTEXT_BYTES: usize = MAX_ATTACHMENT_BYTES + TAG_BYTES;
@@ -31,14 +33,39 @@ pub struct EncryptedFile {
     pub ciphertext: Bytes,
 }
 
-/// Encrypts a file under a new key, for an app that uploads it by itself.
+/// Encrypts a file under a new AES-128 key, for an app that uploads it by itself.
 pub fn encrypt_attachment(data: &[u8], filename: &str, content_type: &str) -> Result<EncryptedFile, Error> {
+    encrypt(AeadType::Aes128Gcm, data, filename, content_type)
+}
+
+impl App {
+    /// The name of the cipher suite of this device and its groups.
+    pub fn cipher_suite(&self) -> String {
+        crate::cipher_suites::name_of(self.client().cipher_suite())
+    }
+
+    /// Like [`encrypt_attachment`], with AES-256 if this device's cipher suite has that.
+    pub fn encrypt_attachment(
+        &self,
+        data: &[u8],
+        filename: &str,
+        content_type: &str,
+    ) -> Result<EncryptedFile, Error> {
+        let aead = match self.client().cipher_suite().aead_algorithm() {
+            AeadType::Aes256Gcm => AeadType::Aes256Gcm,
+            _ => AeadType::Aes128Gcm,
+        };
+        encrypt(aead, data, filename, content_type)
+    }
+}
+
+fn encrypt(aead: AeadType, data: &[u8], filename: &str, content_type: &str) -> Result<EncryptedFile, Error> {
     if data.len() > MAX_ATTACHMENT_BYTES {
         return Err(too_large());
     }
     let rng = Randomness::from_os();
-    let (key, nonce) = (rng.bytes::<KEY_BYTES>().to_vec(), rng.bytes::<NONCE_BYTES>().to_vec());
-    let ciphertext = RustCrypto::default().aead_encrypt(AeadType::Aes128Gcm, &key, data, &nonce, &[]);
+    let (key, nonce) = (rng.bytes::<32>()[..aead.key_size()].to_vec(), rng.bytes::<NONCE_BYTES>().to_vec());
+    let ciphertext = RustCrypto::default().aead_encrypt(aead, &key, data, &nonce, &[]);
     let ciphertext = ciphertext.map_err(|error| Error::new(ErrorReason::Internal, error))?;
     let attachment = Attachment {
         filename: filename.into(),
@@ -56,14 +83,14 @@ pub fn encrypt_attachment(data: &[u8], filename: &str, content_type: &str) -> Re
 /// Verifies and decrypts a downloaded file. It returns either all of the plaintext, or none.
 pub fn decrypt_attachment(attachment: &Attachment, ciphertext: &[u8]) -> Result<Vec<u8>, Error> {
     let Attachment { key, nonce, aad, hash, .. } = attachment;
-    check(attachment)?;
+    let (aead, _) = check(attachment)?;
     if ciphertext.len() > MAX_CIPHERTEXT_BYTES {
         return Err(too_large());
     }
     // Every member has the key. Only the hash keeps one of them from replacing the file in the store.
     let is_named = hex::encode(Sha256::digest(ciphertext)) == *hash;
     let plain = is_named
-        .then(|| RustCrypto::default().aead_decrypt(AeadType::Aes128Gcm, key, ciphertext, nonce, aad).ok())
+        .then(|| RustCrypto::default().aead_decrypt(aead, key, ciphertext, nonce, aad).ok())
         .flatten();
     plain.ok_or_else(|| {
         Error::new(
@@ -85,15 +112,19 @@ pub fn store_address(store: &str, attachment: &Attachment) -> Result<String, Err
     Ok(format!("{}/{}", store.trim_end_matches('/'), attachment.hash))
 }
 
-pub(super) fn check(Attachment { key, nonce, hash, size, .. }: &Attachment) -> Result<(), Error> {
+/// Returns the attachment's algorithm, and its number in a message.
+pub(super) fn check(
+    Attachment { key, nonce, hash, size, .. }: &Attachment,
+) -> Result<(AeadType, u16), Error> {
     let is_hash = hash.len() == 64 && hash.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-    if key.len() != KEY_BYTES || nonce.len() != NONCE_BYTES || !is_hash {
+    let known = AEADS.into_iter().find(|(key_bytes, ..)| *key_bytes == key.len());
+    let Some((_, aead, number)) = known.filter(|_| nonce.len() == NONCE_BYTES && is_hash) else {
         return Err(Error::new(
             ErrorReason::AttachmentInvalid,
-            "only attachments with AES-128-GCM and SHA-256 are supported",
+            "only attachments with AES-128-GCM or AES-256-GCM, and SHA-256 are supported",
         ));
-    }
-    if *size > MAX_CIPHERTEXT_BYTES as u64 { Err(too_large()) } else { Ok(()) }
+    };
+    if *size > MAX_CIPHERTEXT_BYTES as u64 { Err(too_large()) } else { Ok((aead, number)) }
 }
 
 pub(super) fn too_large() -> Error {
@@ -102,13 +133,15 @@ pub(super) fn too_large() -> Error {
 
 impl From<External> for Attachment {
     fn from(file: External) -> Self {
+        let is_known =
+            AEADS.iter().any(|(key_bytes, _, number)| (*key_bytes, *number) == (file.key.len(), file.aead));
         Attachment {
             filename: file.filename,
             content_type: file.content_type,
             size: safe(file.size),
             url: file.url,
             hash: if file.hash_algorithm == SHA_256 { hex::encode(file.hash) } else { String::new() },
-            key: if file.aead == AES_128_GCM { file.key.into() } else { Bytes::new() },
+            key: if is_known { file.key.into() } else { Bytes::new() },
             nonce: file.nonce.into(),
             aad: file.aad.into(),
         }
@@ -119,13 +152,13 @@ impl TryFrom<Attachment> for External {
     type Error = Error;
 
     fn try_from(file: Attachment) -> Result<Self, Error> {
-        check(&file)?;
+        let (_, aead) = check(&file)?;
         Ok(External {
             hash: hex::decode(&file.hash).map_err(Error::malformed)?,
             content_type: file.content_type,
             url: file.url,
             size: file.size,
-            aead: AES_128_GCM,
+            aead,
             key: file.key.into(),
             nonce: file.nonce.into(),
             aad: file.aad.into(),

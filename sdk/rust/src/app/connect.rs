@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use super::{App, Error, ErrorReason, Events, ProgressListener, Settings, TokenSource, account::secret};
 use crate::{
-    Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Security, Store,
+    Client, ClientId, GrpcTransport, Identity, Options, Randomness, Security, Store, cipher_suites,
     dimls::remote::Remote,
     limits::STATE_FILE_WAIT,
     model::TaskProgress,
@@ -41,6 +41,9 @@ pub struct Connect {
     pub state_key: Option<Zeroizing<Vec<u8>>>,
     /// Refuses a plain state with [`ErrorReason::StateUnknown`] instead of converting it. Needs `state_key`.
     pub require_encrypted_state: bool,
+    /// The cipher suite of this device and its groups: `x25519`, `p256`, `x25519-chacha` or `p384`. The default for a new device is the one that
+    /// the gateway prefers, or else `x25519`. A state with another suite is refused.
+    pub cipher_suite: Option<String>,
     /// The address of the gateway. The default is `CONCORDAT_GATEWAY`, or else [`DEV_GATEWAY`].
     pub gateway: String,
     /// The CAs to trust, and the token or certificate.
@@ -66,6 +69,7 @@ impl Connect {
             state: state.into(),
             state_key: None,
             require_encrypted_state: false,
+            cipher_suite: None,
             gateway: env::var("CONCORDAT_GATEWAY").unwrap_or_else(|_| DEV_GATEWAY.into()),
             security: Security::default(),
             token: None,
@@ -96,10 +100,8 @@ impl Connect {
         let id =
             self.device.iter().try_fold(id, |id, device| id.with_device(device)).map_err(Error::malformed)?;
         let mut store = self.open_migrated()?;
-        let Some(identity) = Identity::load(&store)? else {
-            Identity::create(&mut store, id, DEFAULT_CIPHERSUITE)?;
-            return Ok((store, true));
-        };
+        let is_new = Identity::load(&store)?.is_none();
+        let identity = cipher_suites::load_or_create(&mut store, id.clone(), self.cipher_suite.as_deref())?;
         if *identity.client_id() != id {
             let (owner, id, path) =
                 (name(identity.client_id().as_bytes()), name(id.as_bytes()), self.state.display());
@@ -108,7 +110,7 @@ impl Connect {
                 format!("the state {path} is that of {owner}, not of {id}; choose another file"),
             ));
         }
-        Ok((store, false))
+        Ok((store, is_new))
     }
 }
 
@@ -148,12 +150,16 @@ impl App {
 
     /// Like [`connect`](App::connect), with the result of [`Connect::open_store`]. In between, the caller holds the state's lock.
     pub async fn connect_over(
-        (store, is_new): (Store, bool),
+        (mut store, is_new): (Store, bool),
         options: Connect,
     ) -> Result<(App, Events), Error> {
         let id = Identity::load(&store)?.ok_or(crate::Error::NoIdentity)?.client_id().clone();
         let line = options.line(&id)?;
         let transport = Arc::new(GrpcTransport::on(line.clone()));
+        if options.cipher_suite.is_none() {
+            let patience = if is_new { cipher_suites::PATIENCE } else { FIRST_CONTACT };
+            cipher_suites::follow_gateway(&mut store, &*transport, patience).await?;
+        }
         let client = Client::new(store, transport, Options::default(), Randomness::from_os())?;
         client.set_progress_listener(options.on_progress);
         if is_new {

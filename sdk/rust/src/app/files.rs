@@ -4,10 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{
-    App, Attachment, EncryptedFile, Error, ErrorReason, Group, Picture, Post, attachments::check,
-    encrypt_attachment,
-};
+use super::{App, Attachment, EncryptedFile, Error, ErrorReason, Group, Picture, Post, attachments::check};
 use crate::{
     MessageId,
     content::Content,
@@ -70,7 +67,7 @@ impl Group {
         }
         for NewFile { data, filename, content_type, picture } in files {
             let EncryptedFile { attachment, ciphertext } =
-                block(|| encrypt_attachment(&data, &filename, &content_type))?;
+                block(|| self.app.encrypt_attachment(&data, &filename, &content_type))?;
             encrypted.push((attachment.hash.clone(), ciphertext, picture));
             post.attachments.push(at_gateway(attachment));
         }

@@ -45,6 +45,7 @@ impl Group {
         let mut state = GroupState {
             id: self.id.to_string(),
             kind: GroupKind::Dimls,
+            cipher_suite: self.app.cipher_suite(),
             status: GroupStatus::Member,
             epoch: 0,
             seq: 0,

@@ -83,7 +83,10 @@ impl AttachmentStore {
         content_type: &str,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<Attachment, Error> {
-        let file = block(|| encrypt_attachment(data, filename, content_type))?;
+        let file = block(|| match &self.0 {
+            Place::Own(_) => encrypt_attachment(data, filename, content_type),
+            Place::Gateway(app) => open(app)?.encrypt_attachment(data, filename, content_type),
+        })?;
         let total = file.ciphertext.len() as u64;
         let mut steps = match &self.0 {
             Place::Own(store) => return store.upload(file, progress).await,

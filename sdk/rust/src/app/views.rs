@@ -17,6 +17,8 @@ pub struct GroupState {
     pub id: String,
     /// Its kind.
     pub kind: GroupKind,
+    /// The name of its cipher suite, which is that of this device.
+    pub cipher_suite: String,
     /// Whether this client is a member.
     pub status: GroupStatus,
     /// The MLS epoch. In a DiMLS group, that of this client's own Send Group.

@@ -31,6 +31,11 @@ pub(crate) struct Args {
     #[arg(long, env = "CONCORDAT_REQUIRE_ENCRYPTED_STATE", global = true)]
     pub(super) require_encrypted_state: bool,
 
+    /// Cipher suite of a new identity, and so of all its groups: x25519, p256, x25519-chacha or p384 [default: the
+    /// one that the gateway prefers, or else x25519].
+    #[arg(long, env = "CONCORDAT_CIPHER_SUITE", value_name = "SUITE", global = true)]
+    pub(super) cipher_suite: Option<String>,
+
     /// File with an account key that all your devices share, in the same format as the state key. Your
     /// devices use it to sync verified keys, and to encrypt read positions. The service cannot read that data.
     #[arg(long, env = "CONCORDAT_ACCOUNT_KEY_FILE", value_name = "FILE", global = true)]

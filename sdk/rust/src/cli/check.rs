@@ -8,7 +8,7 @@ use concordat_proto::{
     log::v1::{Entry, content},
 };
 use mls_client::{
-    Committed, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, NewGroup, Store, app::NewFile, text::parse_name,
+    Committed, GrpcTransport, Identity, NewGroup, Store, app::NewFile, cipher_suites, text::parse_name,
     transport::Transport,
 };
 
@@ -19,7 +19,9 @@ use super::{args::Args, session::Session};
 pub(super) async fn check(args: &Args, name: &str, with_attachment: bool) -> anyhow::Result<()> {
     let id = parse_name(name).with_context(|| format!("`{name}` is no name"))?;
     let mut store = Store::in_memory()?;
-    let identity = Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
+    cipher_suites::load_or_create(&mut store, id.clone(), args.cipher_suite.as_deref())?;
+    Session::choose_cipher_suite(args, &mut store).await?;
+    let identity = Identity::load(&store)?.context("the check has no identity")?;
     let session = Session::over(args, Path::new(""), store)?;
     session.reach().await?;
     let transport = GrpcTransport::secured(&args.gateway, &id, &args.security()?)?;

@@ -21,8 +21,9 @@ use std::{fs::File, io::Read, path::Path, time::Duration};
 
 use anyhow::Context;
 use mls_client::{
-    DEFAULT_CIPHERSUITE, Error, Identity, Store,
+    Error, Store,
     app::GroupKind,
+    cipher_suites,
     limits::STATE_FILE_WAIT,
     store::{KeyError, Opening, StoreError},
 };
@@ -52,7 +53,10 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     let mut deadline = Instant::now() + STATE_FILE_WAIT;
     loop {
         match open(&state, key.as_deref(), &args) {
-            Ok(store) => {
+            Ok(mut store) => {
+                if matches!(args.command, Command::Identity { name: Some(_), .. }) {
+                    Session::choose_cipher_suite(&args, &mut store).await?;
+                }
                 let session = Session::over(&args, &state, store)?.at(Screen::Own, typed);
                 return handover::serve_during(&session, perform(&args.command, &session)).await;
             }
@@ -113,10 +117,8 @@ fn open(state: &Path, key: Option<&[u8; 32]>, args: &Args) -> Result<Store, Erro
         None => Opening::plain(state, Duration::ZERO)?,
     };
     let mut store = opening.finish(screen::task_bar())?;
-    if let Some(id) = new
-        && Identity::load(&store)?.is_none()
-    {
-        Identity::create(&mut store, id, DEFAULT_CIPHERSUITE)?;
+    if let Some(id) = new {
+        cipher_suites::load_or_create(&mut store, id, args.cipher_suite.as_deref())?;
     }
     Ok(store)
 }

@@ -93,6 +93,18 @@ impl Session {
         })
     }
 
+    /// Lets the gateway choose the cipher suite of a new identity, unless the user has.
+    pub(super) async fn choose_cipher_suite(args: &Args, store: &mut Store) -> anyhow::Result<()> {
+        if let Some(identity) = Identity::load(store)?.filter(|_| args.cipher_suite.is_none()) {
+            let security = args.security()?;
+            check(&security, identity.client_id())?;
+            let transport = GrpcTransport::secured(&args.gateway, identity.client_id(), &security)?;
+            mls_client::cipher_suites::follow_gateway(store, &transport, mls_client::cipher_suites::PATIENCE)
+                .await?;
+        }
+        Ok(())
+    }
+
     /// The same app, with the terminal of another command.
     pub(super) fn at(self, screen: Screen, typed: Option<Typed>) -> Session {
         Session { screen, typed, ..self }

@@ -111,6 +111,11 @@ impl Client {
         self.key_packages().has_published_key_packages()
     }
 
+    /// Returns the cipher suite of this client and its groups.
+    pub fn cipher_suite(&self) -> Ciphersuite {
+        self.context(Retries::Patient).me().ciphersuite()
+    }
+
     /// Uploads a new last-resort KeyPackage. Call this after the previous one was used.
     pub async fn renew_last_resort(&self) -> Result<KeyPackageCount, Error> {
         self.key_packages().upload(0, true, false, Quorum::Wait).await
@@ -228,7 +233,8 @@ impl KeyPackages<'_> {
                 answer => answer?,
             };
             if let Some(without) = answer.without.into_iter().next().filter(|_| all) {
-                return Err(named(&MemberId(without.into()), no_key_package()));
+                let without = MemberId(without.into());
+                return Err(named(&without, self.why_none(&without, suite).await));
             }
             let key_package = |of: ClaimedKeyPackage| {
                 Some((MemberId(of.client_id.into()), of.key_package?.key_package.into()))
@@ -236,6 +242,18 @@ impl KeyPackages<'_> {
             claimed.extend(answer.claimed.into_iter().filter_map(key_package));
         }
         Ok(claimed)
+    }
+
+    /// Why a client has no KeyPackage of a suite. Only a claim shows which suite it has, and that follows the rules for blocked claimers.
+    pub(super) async fn why_none(&self, client: &MemberId, suite: Ciphersuite) -> Error {
+        let claim = ClaimKeyPackageRequest { client_id: client.0.clone().into(), claim_id: Bytes::new() };
+        let claimed = self.transport().claim_key_package(claim).await.ok().and_then(|of| of.key_package);
+        let theirs = claimed.and_then(|of| {
+            group_log::key_package::KeyPackage::read(&of.key_package).ok().map(|read| read.cipher_suite)
+        });
+        theirs
+            .filter(|theirs| *theirs != u16::from(suite))
+            .map_or_else(no_key_package, |theirs| other_suite(theirs, suite))
     }
 
     /// Claims one client at a time and for any cipher suite, from an older gateway.
@@ -392,6 +410,14 @@ impl KeyPackages<'_> {
 
 /// No usable KeyPackage of a client is left. Apps show this text to users, and also receive it as the stored
 /// reason of a failed change. It must not reveal whether the person is unknown or has blocked the caller.
+fn other_suite(theirs: u16, ours: Ciphersuite) -> Error {
+    let [theirs, ours] = [theirs, ours.into()].map(public_group::Suite::describe);
+    let message = format!(
+        "the group has the cipher suite {ours}, and the invitee has {theirs}; they need a device with {ours}"
+    );
+    CallError::refused(Code::ResourceExhausted, Reason::KeyPackagesExhausted, message).into()
+}
+
 pub(super) fn no_key_package() -> Error {
     let message = "there is no such person, or they cannot receive invitations now; check the name, or try again after they have been online";
     CallError::refused(Code::ResourceExhausted, Reason::KeyPackagesExhausted, message).into()

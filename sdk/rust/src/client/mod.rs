@@ -6,6 +6,7 @@
 
 mod account;
 mod calls;
+pub mod cipher_suites;
 mod context;
 mod counters;
 pub(crate) mod dgroups;

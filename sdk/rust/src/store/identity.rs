@@ -47,6 +47,17 @@ impl Store {
         })
     }
 
+    /// Whether the identity has made neither a KeyPackage nor a group, so that nobody can know its key.
+    pub(crate) fn is_identity_unused(&self) -> Result<bool, StoreError> {
+        Ok(self.key_packages_ms()?.is_none()
+            && self.group_ids()?.is_empty()
+            && self.values(IDENTITY)?.0.is_empty())
+    }
+
+    pub(crate) fn delete_identity(&mut self) -> Result<(), StoreError> {
+        self.transaction(|tx| Ok(tx.execute("DELETE FROM identity", []).map(drop)?))
+    }
+
     /// Writes what changed in the identity's namespace.
     pub(crate) fn save_identity_values(&mut self, old: &Values, new: &Values) -> Result<(), StoreError> {
         self.transaction(|tx| namespace::write(tx, IDENTITY, old, new))

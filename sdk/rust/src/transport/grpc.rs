@@ -7,19 +7,20 @@ use concordat_proto::{
         ChangeListenResponse, ClaimKeyPackageRequest, ClaimKeyPackageResponse, ClaimKeyPackagesRequest,
         ClaimKeyPackagesResponse, CloseGroupRequest, CreateGroupRequest, DeleteAccountRequest,
         DeleteAccountResponse, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
-        ForgetWakeupResponse, GetAccountRequest, GetAccountResponse, GetGroupInfoRequest,
-        GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusRequest, GetKeyPackageStatusResponse,
-        GetLogEndsRequest, GetLogEndsResponse, GetRatchetTreeRequest, GetRatchetTreeResponse, GetTimeRequest,
-        GetTimeResponse, ListDevicesRequest, ListDevicesResponse, ListGoneMembersRequest,
-        ListGoneMembersResponse, ListGroupsOfDeviceRequest, ListGroupsOfDeviceResponse, ListOwnGroupsRequest,
-        ListOwnGroupsResponse, ListWakeupsRequest, ListWakeupsResponse, ListenRequest, ListenResponse,
-        NewGroupIdRequest, NewGroupIdResponse, OfferBranchEntriesRequest, OfferBranchEntriesResponse,
-        ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse,
-        ReadRecordsRequest, ReadRecordsResponse, RegisterWakeupRequest, RegisterWakeupResponse,
-        RenewDeviceRequest, RenewDeviceResponse, ReportCommitRequest, ReportCommitResponse,
-        RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest, SendTransientResponse,
-        SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest,
-        SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
+        ForgetWakeupResponse, GetAccountRequest, GetAccountResponse, GetCipherSuitesRequest,
+        GetCipherSuitesResponse, GetGroupInfoRequest, GetGroupInfoResponse, GetHeadRequest,
+        GetKeyPackageStatusRequest, GetKeyPackageStatusResponse, GetLogEndsRequest, GetLogEndsResponse,
+        GetRatchetTreeRequest, GetRatchetTreeResponse, GetTimeRequest, GetTimeResponse, ListDevicesRequest,
+        ListDevicesResponse, ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
+        ListGroupsOfDeviceResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, ListWakeupsRequest,
+        ListWakeupsResponse, ListenRequest, ListenResponse, NewGroupIdRequest, NewGroupIdResponse,
+        OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
+        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadRecordsRequest,
+        ReadRecordsResponse, RegisterWakeupRequest, RegisterWakeupResponse, RenewDeviceRequest,
+        RenewDeviceResponse, ReportCommitRequest, ReportCommitResponse, RevokeDeviceRequest,
+        RevokeDeviceResponse, SendTransientRequest, SendTransientResponse, SetBlockedRequest,
+        SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
+        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
         UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse, WatchWelcomesRequest,
         WriteRecordRequest, WriteRecordResponse, gateway_client::GatewayClient, people_client::PeopleClient,
         submit_response,
@@ -150,6 +151,10 @@ impl Transport for GrpcTransport {
     #[cfg(not(target_family = "wasm"))]
     fn get_file(&self, hash: &str) -> CallStream<Bytes> {
         self.line.get_file(hash)
+    }
+
+    fn get_cipher_suites(&self, request: GetCipherSuitesRequest) -> Call<'_, GetCipherSuitesResponse> {
+        call!(self, get_cipher_suites, request)
     }
 
     fn get_time(&self, request: GetTimeRequest) -> Call<'_, GetTimeResponse> {

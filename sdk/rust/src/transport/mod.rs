@@ -18,20 +18,21 @@ use concordat_proto::{
         ChangeListenResponse, ClaimKeyPackageRequest, ClaimKeyPackageResponse, ClaimKeyPackagesRequest,
         ClaimKeyPackagesResponse, CloseGroupRequest, CreateGroupRequest, DeleteAccountRequest,
         DeleteAccountResponse, DeleteGroupRequest, DeleteGroupResponse, ForgetWakeupRequest,
-        ForgetWakeupResponse, GetAccountRequest, GetAccountResponse, GetGroupInfoResponse, GetHeadRequest,
-        GetKeyPackageStatusResponse, GetLogEndsRequest, GetLogEndsResponse, GetRatchetTreeRequest,
-        GetRatchetTreeResponse, GetTimeRequest, GetTimeResponse, ListDevicesRequest, ListDevicesResponse,
-        ListGoneMembersRequest, ListGoneMembersResponse, ListGroupsOfDeviceRequest,
-        ListGroupsOfDeviceResponse, ListOwnGroupsRequest, ListOwnGroupsResponse, ListWakeupsResponse,
-        ListenRequest, ListenResponse, NewGroupIdRequest, NewGroupIdResponse, OfferBranchEntriesRequest,
-        OfferBranchEntriesResponse, ReadBranchEntriesRequest, ReadBranchEntriesResponse, ReadEntriesRequest,
-        ReadEntriesResponse, ReadRecordsRequest, ReadRecordsResponse, RegisterWakeupRequest,
-        RegisterWakeupResponse, RenewDeviceRequest, RenewDeviceResponse, ReportCommitRequest,
-        ReportCommitResponse, RevokeDeviceRequest, RevokeDeviceResponse, SendTransientRequest,
-        SendTransientResponse, SetBlockedRequest, SetBlockedResponse, SetPolicyRequest, SubmitRequest,
-        SubscribeRequest, SubscribeResponse, UploadBranchEntriesRequest, UploadBranchEntriesResponse,
-        UploadKeyPackagesRequest, UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse,
-        WatchWelcomesRequest, WriteRecordRequest, WriteRecordResponse, submit_response,
+        ForgetWakeupResponse, GetAccountRequest, GetAccountResponse, GetCipherSuitesRequest,
+        GetCipherSuitesResponse, GetGroupInfoResponse, GetHeadRequest, GetKeyPackageStatusResponse,
+        GetLogEndsRequest, GetLogEndsResponse, GetRatchetTreeRequest, GetRatchetTreeResponse, GetTimeRequest,
+        GetTimeResponse, ListDevicesRequest, ListDevicesResponse, ListGoneMembersRequest,
+        ListGoneMembersResponse, ListGroupsOfDeviceRequest, ListGroupsOfDeviceResponse, ListOwnGroupsRequest,
+        ListOwnGroupsResponse, ListWakeupsResponse, ListenRequest, ListenResponse, NewGroupIdRequest,
+        NewGroupIdResponse, OfferBranchEntriesRequest, OfferBranchEntriesResponse, ReadBranchEntriesRequest,
+        ReadBranchEntriesResponse, ReadEntriesRequest, ReadEntriesResponse, ReadRecordsRequest,
+        ReadRecordsResponse, RegisterWakeupRequest, RegisterWakeupResponse, RenewDeviceRequest,
+        RenewDeviceResponse, ReportCommitRequest, ReportCommitResponse, RevokeDeviceRequest,
+        RevokeDeviceResponse, SendTransientRequest, SendTransientResponse, SetBlockedRequest,
+        SetBlockedResponse, SetPolicyRequest, SubmitRequest, SubscribeRequest, SubscribeResponse,
+        UploadBranchEntriesRequest, UploadBranchEntriesResponse, UploadKeyPackagesRequest,
+        UploadKeyPackagesResponse, WatchInboxRequest, WatchInboxResponse, WatchWelcomesRequest,
+        WriteRecordRequest, WriteRecordResponse, submit_response,
     },
     log::v1::{Accepted, Head, PendingWelcome},
 };
@@ -95,6 +96,10 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns the gateway's time. If this is not supported, messages expire by the client's own clock.
     fn get_time(&self, _: GetTimeRequest) -> Call<'_, GetTimeResponse> {
         ready(Err(Status::unimplemented("this transport does not support GetTime").into())).boxed()
+    }
+    /// Returns the cipher suites that the gateway allows. If this is not supported, a new device gets the default one.
+    fn get_cipher_suites(&self, _: GetCipherSuitesRequest) -> Call<'_, GetCipherSuitesResponse> {
+        ready(Err(Status::unimplemented("this transport does not support GetCipherSuites").into())).boxed()
     }
     /// Creates the log of a new group.
     fn create_group(&self, request: CreateGroupRequest) -> Call<'_, Accepted>;

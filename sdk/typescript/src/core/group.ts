@@ -61,6 +61,10 @@ export class CoreGroup implements Group {
     return this.view.kind
   }
 
+  get cipherSuite() {
+    return this.view.cipherSuite
+  }
+
   get status(): GroupStatus {
     return this.view.status === "refused" ? "left" : this.view.status
   }

@@ -90,6 +90,7 @@ export class Host implements Core {
     this.#isExisting = size > 0
     const settings = {
       id,
+      cipherSuite: options.cipherSuite,
       patienceMs: whole(options.patienceMs ?? 30_000, 0),
       keyPackages: whole(options.keyPackages ?? 20, 0, 2 ** 31),
       keyLifetimeMs: options.keyLifetimeMs === undefined ? undefined : whole(options.keyLifetimeMs, 1),

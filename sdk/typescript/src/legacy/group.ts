@@ -109,6 +109,10 @@ export class Group extends Lacking implements AnyGroup {
     return peopleAmong(this.members)
   }
 
+  get cipherSuite(): string {
+    return this.#client.engine.cipherSuite ?? ""
+  }
+
   get epoch(): number {
     return Number(this.#record.epoch)
   }

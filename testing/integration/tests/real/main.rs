@@ -3,6 +3,7 @@
 
 mod a_year;
 mod app;
+mod cipher_suites;
 mod claims;
 mod commands;
 mod company;

@@ -37,14 +37,20 @@ impl Service {
         })
         .await
         .unwrap();
-        let gateway = start_gateway(&cluster, &folder).await;
+        let gateway = start_gateway(&cluster, &folder, "").await;
         Service { folder, cluster, gateway }
     }
 
     /// The same cluster behind a gateway that knows nothing yet. Clients have to be opened again.
     pub(crate) async fn replace_gateway(self, name: &str) -> Service {
         self.gateway.stop().await;
-        Service { gateway: start_gateway(&self.cluster, &self.folder.join(name)).await, ..self }
+        Service { gateway: start_gateway(&self.cluster, &self.folder.join(name), "").await, ..self }
+    }
+
+    /// Starts the gateway again, with `--cipher-suites`. Clients have to be opened again.
+    pub(crate) async fn allow(self, cipher_suites: &str) -> Service {
+        self.gateway.stop().await;
+        Service { gateway: start_gateway(&self.cluster, &self.folder, cipher_suites).await, ..self }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -86,10 +92,11 @@ impl Service {
     }
 }
 
-async fn start_gateway(cluster: &DevCluster, folder: &Path) -> Gateway {
+async fn start_gateway(cluster: &DevCluster, folder: &Path, cipher_suites: &str) -> Gateway {
     let gateway = GatewayBuilder::unauthenticated(&cluster.api_addresses(), tcp_network())
         .await
         .demls(&folder.join("demls"));
+    let gateway = gateway.with(|parts| parts.cipher_suites = cipher_suites.parse().unwrap());
     gateway.with(|parts| parts.dimls = Some(DimlsParts::new(folder.join("dimls")))).start().await
 }
 

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use mls_client::{
-    Client, ClientId, DEFAULT_CIPHERSUITE, GrpcTransport, Identity, Options, Randomness, Security, Store,
+    Client, ClientId, GrpcTransport, Options, Randomness, Security, Store,
     app::{App, Settings},
+    cipher_suites,
     dimls::remote::Remote,
 };
 
@@ -14,6 +15,8 @@ use super::Certificates;
 #[derive(Debug, Clone)]
 pub struct Clients {
     pub(super) certificates: Option<Arc<Certificates>>,
+    /// The name of the cipher suite of new clients, if it is not the default.
+    pub cipher_suite: Option<String>,
 }
 
 impl Clients {
@@ -53,7 +56,7 @@ impl Clients {
         rng: Randomness,
     ) -> anyhow::Result<Client> {
         let id = ClientId::new(name.to_owned())?;
-        Identity::create(&mut store, id.clone(), DEFAULT_CIPHERSUITE)?;
+        cipher_suites::load_or_create(&mut store, id.clone(), self.cipher_suite.as_deref())?;
         let (url, security) = self.connection(&id, address)?;
         let transport = GrpcTransport::secured(&url, &id, &security)?;
         Ok(Client::new(store, Arc::new(transport), options, rng)?)

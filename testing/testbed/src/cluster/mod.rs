@@ -232,7 +232,7 @@ impl Cluster {
 
     /// For real MLS clients.
     pub fn clients(&self) -> Clients {
-        Clients { certificates: self.certificates.clone() }
+        Clients { certificates: self.certificates.clone(), cipher_suite: None }
     }
 
     /// The arguments by which `ordering-service admin` calls as an operator.

@@ -129,6 +129,18 @@ impl GroupDriver<'_> {
         }
         let claim_id = *run.claim_id.get_or_insert_with(|| self.rng().bytes());
         let claimed = self.claim_for(&guests, suite, claim_id).await?;
+        let mut reasons = BTreeMap::new();
+        for guest in guests.iter().filter(|guest| {
+            !guest.is_present && !guest.invite.replaces && guest.invite.key_package.is_empty()
+        }) {
+            if let Some((id, _)) = guest
+                .devices
+                .first()
+                .filter(|_| guest.devices.iter().all(|(id, _)| !claimed.contains_key(id)))
+            {
+                reasons.insert(guest.key, named(id, self.key_packages().why_none(id, suite).await));
+            }
+        }
         let has_untouched =
             |(_, seats): &(_, Vec<Seat>)| !seats.is_empty() && seats.iter().all(|seat| seat.untouched);
         let are_welcomes_gone =
@@ -139,7 +151,10 @@ impl GroupDriver<'_> {
                 _ => work.look(Requirements::of).map(Some),
             };
             for guest in &guests {
-                let leaves = self.new_leaves(work, &requirements, guest, &claimed, are_welcomes_gone);
+                let leaves = match reasons.remove(&guest.key) {
+                    Some(reason) => Err(reason),
+                    None => self.new_leaves(work, &requirements, guest, &claimed, are_welcomes_gone),
+                };
                 // It may have been cancelled meanwhile.
                 if work.intents.queued(&[guest.key]).next().is_none() {
                     continue;

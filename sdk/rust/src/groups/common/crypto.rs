@@ -1,5 +1,5 @@
-//! The crypto provider of `mls` and `dimls` groups. It differs from OpenMLS's only in that an invalid key in the tree cannot make a commit
-//! fail: see [`demls::public_keys`].
+//! The crypto provider of `mls` and `dimls` groups. It differs from OpenMLS's in that it has P-384, and that an invalid key in the tree cannot
+//! make a commit fail: see [`demls::public_keys`].
 
 use std::sync::Arc;
 
@@ -27,15 +27,18 @@ impl OpenMlsCrypto for Crypto {
         demls::public_keys::seal(&*self.0, config, key, info, aad, plaintext)
     }
 
-    // Everything below passes through.
-
     fn supports(&self, ciphersuite: Ciphersuite) -> Result<(), CryptoError> {
-        self.0.supports(ciphersuite)
+        self.supported_ciphersuites()
+            .contains(&ciphersuite)
+            .then_some(())
+            .ok_or(CryptoError::UnsupportedCiphersuite)
     }
 
     fn supported_ciphersuites(&self) -> Vec<Ciphersuite> {
-        self.0.supported_ciphersuites()
+        demls::crypto::ciphersuites(&*self.0)
     }
+
+    // Everything below passes through.
 
     fn hkdf_extract(&self, hash: HashType, salt: &[u8], ikm: &[u8]) -> Result<SecretVLBytes, CryptoError> {
         self.0.hkdf_extract(hash, salt, ikm)

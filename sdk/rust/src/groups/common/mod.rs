@@ -19,6 +19,8 @@ mod roster;
 mod setup;
 mod storage;
 pub(crate) mod substitute;
+#[cfg(test)]
+mod suite_samples;
 mod timeline;
 pub(crate) mod wire;
 pub(crate) mod work;

@@ -22,6 +22,8 @@ pub const TEXT: &str = "text/plain;charset=utf-8";
 pub const SHA_256: u8 = 1;
 /// The number of AES-128-GCM in IANA's registry of AEAD algorithms.
 pub const AES_128_GCM: u16 = 1;
+/// The number of AES-256-GCM among the AEAD algorithms.
+pub const AES_256_GCM: u16 = 2;
 
 /// Ids are unique only within one service, whose name a client does not know. RFC 2606 reserves `.invalid` for such names.
 const AUTHORITY: &str = "mimi://concordat.invalid";

@@ -155,6 +155,7 @@ async fn every_rpc_against_every_standing(kind: GroupKind, has_roles: bool) {
                 "ListGroups",
                 "NewGroupId",
                 "GetTime",
+                "GetCipherSuites",
                 "ListDgroups",
                 "ClaimKeyPackage",
                 "ClaimKeyPackages",

@@ -196,6 +196,7 @@ pub const ROWS: &[Row] = &[
     row(Server::Gateway, "ListGroups"),
     row(Server::Gateway, "NewGroupId"),
     row(Server::Gateway, "GetTime"),
+    row(Server::Gateway, "GetCipherSuites"),
     row(Server::Gateway, "ClaimKeyPackage"),
     row(Server::Gateway, "ClaimKeyPackages"),
     row(Server::Gateway, "ListKeyPackages"),
