@@ -333,7 +333,6 @@ impl Gateway {
         let dimls = DimlsApi {
             store: streams,
             site: directory.site.clone(),
-            cipher_suites: parts.cipher_suites.clone(),
             meter: Arc::clone(&meter),
             drain: drain.clone(),
         };

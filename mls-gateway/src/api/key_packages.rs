@@ -57,20 +57,19 @@ impl Api {
                      id: authenticate with the certificate or token of that client",
                 ));
             }
-            suites.insert(parsed.cipher_suite);
+            suites.insert((parsed.cipher_suite, parsed.signature_key));
             key_packages.push(KeyPackage {
                 key_package_ref: parsed.key_package_ref,
                 key_package: bytes,
                 last_resort: parsed.last_resort,
             });
         }
-        for suite in suites {
-            // Its existing groups need new KeyPackages, for example to add it again after a branch has lost.
-            if let Err(refusal) = self.cipher_suites.check("key_packages", suite) {
-                let held = self.directory.key_package_status(owner, owner).await?.key_packages;
-                if held.iter().all(|info| info.cipher_suite != u32::from(suite)) {
-                    return Err(refusal.into());
-                }
+        for (suite, key) in suites {
+            // A device's existing groups need new KeyPackages, for example to add it again after a branch has lost.
+            if let Err(refusal) = self.cipher_suites.check("key_packages", suite)
+                && !self.directory.is_current_key(owner, &key).await?
+            {
+                return Err(refusal.into());
             }
         }
         let upload =

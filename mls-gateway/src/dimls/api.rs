@@ -48,7 +48,6 @@ pub(crate) struct DimlsApi {
     /// Nothing in a gateway that keeps no data.
     pub(crate) store: Option<Arc<DimlsStore>>,
     pub(crate) site: Option<Arc<SiteDirectory>>,
-    pub(crate) cipher_suites: crate::mls::AllowedSuites,
     pub(crate) meter: Arc<Meter>,
     pub(crate) drain: Drain,
 }
@@ -170,13 +169,6 @@ impl DimlsApi {
             return Err(GatewayError::NotYours("only a member of a DGroup can create it"));
         }
         let id = setup.id();
-        // Members repeat this call for a group that exists.
-        if let Err(refusal) =
-            setup.ciphersuites().iter().try_for_each(|suite| self.cipher_suites.check("setup", *suite))
-            && on_disk(self.store()?, move |store| store.setup(&id)).await?.is_none()
-        {
-            return Err(refusal.into());
-        }
         let create = move |store: &DimlsStore| store.standing(&store.create(&setup, &caller)?, &caller);
         may_use(on_disk(self.store()?, create).await?.ok_or(GatewayError::GroupNotFound)?).map(|()| id)
     }

@@ -101,13 +101,7 @@ impl MeshGateway {
         tasks.push(spawn(crate::readiness::watch_storage(&readiness, data_dir, None)));
         let (address, mesh_address) = (parts.incoming.local_addr(), parts.mesh_incoming.local_addr());
         let meter = Arc::new(Meter::new(Quotas::default(), SystemClock::shared()));
-        let api = DimlsApi {
-            store: Some(Arc::clone(&store)),
-            site: None,
-            cipher_suites: Default::default(),
-            meter,
-            drain: drain.clone(),
-        };
+        let api = DimlsApi { store: Some(Arc::clone(&store)), site: None, meter, drain: drain.clone() };
         let exchange = Exchange { store: Arc::clone(&store), drain: drain.clone() };
         tasks.push(serve_clients(
             parts.incoming,

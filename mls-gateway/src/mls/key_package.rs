@@ -21,6 +21,8 @@ pub struct ParsedKeyPackage {
     pub last_resort: bool,
     /// The number of its cipher suite.
     pub cipher_suite: u16,
+    /// The signature key of its leaf.
+    pub signature_key: Bytes,
     /// The id of the client that its credential names, if a rule for that is known.
     pub client: Option<Vec<u8>>,
 }
@@ -53,6 +55,7 @@ pub fn key_package(bytes: &Bytes, now: u64) -> Result<ParsedKeyPackage, ParseErr
         key_package_ref: reference_of(&package).into(),
         last_resort: read.last_resort,
         cipher_suite: package.cipher_suite,
+        signature_key: Bytes::copy_from_slice(package.leaf_node.signature_key),
         client: client_of(package.leaf_node.credential),
     })
 }

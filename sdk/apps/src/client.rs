@@ -74,8 +74,8 @@ impl Client {
     /// `state_key` is 32 random bytes that encrypt the state. A plain state is converted or, with `require_encrypted_state`, refused.
     /// `token_source` is a callback that takes the place of `token`. No token is written to disk.
     ///
-    /// `cipher_suite` is `x25519`, `p256`, `x25519-chacha` or `p384`, for this device and all its groups. The default for a new device is the one
-    /// that the gateway prefers, or else `x25519`. A state with another suite is refused.
+    /// `cipher_suite` is `x25519`, `p256`, `x25519-chacha` or `p384`, for this device and all its groups. The default for a new device is `x25519`
+    /// if the gateway allows it, and else the first in its list. A state with another suite is refused.
     #[uniffi::constructor(default(gateway = None, token = None, ca = None, device = None, state_key = None, require_encrypted_state = false, token_source = None, cipher_suite = None))]
     #[allow(clippy::too_many_arguments, reason = "callers pass them by name")]
     pub async fn connect(

@@ -20,8 +20,8 @@ export interface ClientOptions {
   /** 32 secret bytes that all devices of the person have. They then share verified keys, and encrypt their read positions. Not stored. */
   readonly accountKey?: Uint8Array
   /**
-   * The cipher suite of this device and all its groups. A state with another one is refused. Default for a new device: the one that the
-   * gateway prefers, or else `x25519`. With `engine`, pass the suite to `tsMls` instead.
+   * The cipher suite of this device and all its groups. A state with another one is refused. Default for a new device: `x25519` if the
+   * gateway allows it, and else the first in its list. With `engine`, pass the suite to `tsMls` instead.
    */
   readonly cipherSuite?: "x25519" | "p256" | "x25519-chacha" | "p384"
   /** A JWT, or a function that returns a valid one for every call. A development gateway needs none. */

@@ -42,7 +42,7 @@ for (const cipherSuite of ["p256", "p384"] as const) {
   })
 }
 
-test("a new device takes the suite that its gateway prefers", async (t) => {
+test("a new device takes the first suite that its gateway allows", async (t) => {
   const secured = await startSecured(() => ["--cipher-suites", "p384,p256"])
   t.after(secured.stop)
   const token = await secured.token("eve", 600)

@@ -49,7 +49,7 @@ impl Open {
         cipher_suites::load_or_create(&mut store, id, given.cipher_suite.as_deref())?;
         if given.cipher_suite.is_none() {
             let patience = cipher_suites::PATIENCE.min(Duration::from_millis(given.patience_ms));
-            cipher_suites::follow_gateway(&mut store, &*transport, patience).await?;
+            cipher_suites::follow_gateway(&mut store, GrpcTransport::hosted(host.clone()), patience).await?;
         }
         let options = Options {
             patience: Duration::from_millis(given.patience_ms),

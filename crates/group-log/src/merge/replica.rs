@@ -126,11 +126,13 @@ impl Replica {
         // A member who awaits a new leaf does not go with the old one.
         let staying: BTreeSet<_> = after.devices.iter().map(Device::person).collect();
         let leaving = Vec::from_iter(before.people().into_iter().filter(|person| !staying.contains(person)));
-        // Gateways list a leaf as due once it has proposed to leave, even if a lost branch has invited its owner again.
+        // Gateways list a leaf as due once it has proposed to leave, even if a lost branch has invited its owner again. One that is behind
+        // also lists the target of a removal that the log has refused.
         let kept = BTreeSet::from_iter(&after.devices);
-        let has_returned =
-            |of: &&Device| position == 0 && !kept.contains(of) && self.has_returned_on_branch(of.person());
-        let returned: Vec<_> = before.devices.iter().filter(has_returned).cloned().collect();
+        let is_wanted =
+            |of: &Device| self.has_returned_on_branch(of.person()) || self.has_outlasted_refusal(of);
+        let removed = before.devices.iter().filter(|of| position == 0 && !kept.contains(of));
+        let returned: Vec<_> = removed.filter(|of| is_wanted(of)).cloned().collect();
         self.awaited.extend(returned);
         let waiting: BTreeSet<_> = self.awaited.iter().map(Device::person).collect();
         before.devices.retain(|of| staying.contains(of.person()) || !waiting.contains(of.person()));
@@ -315,7 +317,7 @@ impl Replica {
             if seq == Write::QUEUED {
                 notices = self.fold.push(decision);
             } else {
-                let knows_author = is_canonical || !self.doubts_author_of(handshake);
+                let knows_author = is_canonical || !self.doubts_author_of(handshake, anchor);
                 notices = self.fold.roster.merge_if(knows_author, seq, decision);
                 // The tree shows what a winning commit does.
                 if !matches!(outcome, Outcome::Won(_)) {
@@ -423,6 +425,14 @@ impl Replica {
     fn has_returned_on_branch(&self, person: &Person) -> bool {
         self.was_invited_on_branch(person)
             && self.known.iter().any(|known| !known.is_commit && known.author.as_ref() == Some(person))
+    }
+
+    /// Whether the last decision about the device or its owner was refused, and has left them in.
+    fn has_outlasted_refusal(&self, device: &Device) -> bool {
+        [Register::Member(device.person().clone()), Register::Device(device.clone())].iter().any(|register| {
+            let value = self.roster().value(register);
+            value.allows && value.writes.iter().all(|write| write.seq < value.decided)
+        })
     }
 
     /// Whether a proposal to leave belongs to an earlier membership. Any member can upload a copy of an old one, and a device that does not

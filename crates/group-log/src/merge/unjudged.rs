@@ -10,9 +10,10 @@ use crate::roles::Right;
 const MAX_UNJUDGED: usize = 1024;
 
 impl Replica {
-    /// Returns whether older replicas may refuse a commit, because of a restriction that it has not seen and this replica could not judge.
-    pub fn doubts_author_of(&self, handshake: &Handshake) -> bool {
-        let Purpose::Decision { author, statement, .. } = &handshake.purpose else { return false };
+    /// Returns whether older replicas may refuse a lost commit, because of a restriction that this replica could not judge, and that the
+    /// log has after `anchor`. The position that its author states would prove nothing.
+    pub fn doubts_author_of(&self, handshake: &Handshake, anchor: u64) -> bool {
+        let Purpose::Decision { author, .. } = &handshake.purpose else { return false };
         let own = author.person();
         let mut sources = vec![Register::Member(own.clone()), Register::Device(author.clone())];
         match self.holds(&Act::Promote(own.clone())) {
@@ -20,8 +21,7 @@ impl Replica {
             false => sources.extend(Right::ALL.map(Register::Right)),
         }
         let may_be_lost = |source: &Register| {
-            self.roster().allows(source)
-                && self.unjudged.get(source).is_some_and(|seq| statement.seen.position < *seq)
+            self.roster().allows(source) && self.unjudged.get(source).is_some_and(|seq| anchor < *seq)
         };
         let needs_permission = |act: &Act| *act != Act::Remove(own.clone());
         handshake.is_commit && handshake.acts().any(needs_permission) && sources.iter().any(may_be_lost)

@@ -41,8 +41,8 @@ pub struct Connect {
     pub state_key: Option<Zeroizing<Vec<u8>>>,
     /// Refuses a plain state with [`ErrorReason::StateUnknown`] instead of converting it. Needs `state_key`.
     pub require_encrypted_state: bool,
-    /// The cipher suite of this device and its groups: `x25519`, `p256`, `x25519-chacha` or `p384`. The default for a new device is the one that
-    /// the gateway prefers, or else `x25519`. A state with another suite is refused.
+    /// The cipher suite of this device and its groups: `x25519`, `p256`, `x25519-chacha` or `p384`. The default for a new device is `x25519` if
+    /// the gateway allows it, and else the first in its list. A state with another suite is refused.
     pub cipher_suite: Option<String>,
     /// The address of the gateway. The default is `CONCORDAT_GATEWAY`, or else [`DEV_GATEWAY`].
     pub gateway: String,
@@ -158,7 +158,8 @@ impl App {
         let transport = Arc::new(GrpcTransport::on(line.clone()));
         if options.cipher_suite.is_none() {
             let patience = if is_new { cipher_suites::PATIENCE } else { FIRST_CONTACT };
-            cipher_suites::follow_gateway(&mut store, &*transport, patience).await?;
+            cipher_suites::follow_gateway(&mut store, GrpcTransport::on(options.line(&id)?), patience)
+                .await?;
         }
         let client = Client::new(store, transport, Options::default(), Randomness::from_os())?;
         client.set_progress_listener(options.on_progress);

@@ -31,8 +31,8 @@ pub(crate) struct Args {
     #[arg(long, env = "CONCORDAT_REQUIRE_ENCRYPTED_STATE", global = true)]
     pub(super) require_encrypted_state: bool,
 
-    /// Cipher suite of a new identity, and so of all its groups: x25519, p256, x25519-chacha or p384 [default: the
-    /// one that the gateway prefers, or else x25519].
+    /// Cipher suite of a new identity, and so of all its groups: x25519, p256, x25519-chacha or p384 [default:
+    /// x25519 if the gateway allows it, and else the first in its list].
     #[arg(long, env = "CONCORDAT_CIPHER_SUITE", value_name = "SUITE", global = true)]
     pub(super) cipher_suite: Option<String>,
 

@@ -99,7 +99,7 @@ impl Session {
             let security = args.security()?;
             check(&security, identity.client_id())?;
             let transport = GrpcTransport::secured(&args.gateway, identity.client_id(), &security)?;
-            mls_client::cipher_suites::follow_gateway(store, &transport, mls_client::cipher_suites::PATIENCE)
+            mls_client::cipher_suites::follow_gateway(store, transport, mls_client::cipher_suites::PATIENCE)
                 .await?;
         }
         Ok(())

@@ -14,7 +14,7 @@ use crate::{
     groups::common::identity::{DEFAULT_CIPHERSUITE, Identity},
     runtime::timeout,
     store::Store,
-    transport::Transport,
+    transport::{GrpcTransport, Transport},
 };
 
 /// How long a new device should wait for the gateway's list. A TLS handshake over a satellite takes several seconds.
@@ -53,19 +53,21 @@ pub fn load_or_create(store: &mut Store, id: ClientId, wanted: Option<&str>) -> 
     }
 }
 
-/// Gives an identity that was never used the gateway's preferred suite, if it has one. Nothing changes if the
+/// Gives an identity that was never used the first suite that the gateway allows, if it does not allow its own. Nothing changes if the
 /// gateway does not respond within `patience`.
 ///
-/// Call it only if the app wants no particular suite, and before the transport has the device's proof, which depends on its key.
+/// Call it before the [`Client`](crate::Client) is made, and only if the app wants no particular suite. It consumes the transport,
+/// which keeps the proof of the old identity.
 pub async fn follow_gateway(
     store: &mut Store,
-    transport: &dyn Transport,
+    transport: GrpcTransport,
     patience: Duration,
 ) -> Result<(), Error> {
     let Some(identity) = Identity::load(store)? else { return Ok(()) };
     if !store.is_identity_unused()? {
         return Ok(());
     }
+    transport.set_device(identity.device_proof());
     let Ok(Ok(allowed)) = timeout(patience, transport.get_cipher_suites(GetCipherSuitesRequest {})).await
     else {
         return Ok(());
@@ -73,7 +75,7 @@ pub async fn follow_gateway(
     let usable = |id: u32| of(Suite::try_from(u16::try_from(id).ok()?).ok()?);
     let allowed = Vec::from_iter(allowed.cipher_suites.into_iter().filter_map(usable));
     match allowed.first() {
-        Some(preferred) if *preferred != identity.ciphersuite() => {
+        Some(preferred) if !allowed.contains(&identity.ciphersuite()) => {
             store.delete_identity()?;
             Identity::create(store, identity.client_id().clone(), *preferred).map(drop)
         }

@@ -290,7 +290,8 @@ impl KeyPackages<'_> {
             let (key_packages, references) = self.make_key_packages(batch)?.into_iter().unzip();
             let (request, may_be_stored) =
                 (UploadKeyPackagesRequest { key_packages, replace }, AtomicBool::new(false));
-            let note = |error: &CallError| _ = may_be_stored.fetch_or(!error.lacks_quorum(), Relaxed);
+            let is_refusal = |error: &CallError| error.lacks_quorum() || error.code == Code::InvalidArgument;
+            let note = |error: &CallError| _ = may_be_stored.fetch_or(!is_refusal(error), Relaxed);
             let upload = || self.transport().upload_key_packages(request.clone()).inspect_err(note).boxed();
             let answer =
                 self.retry_unless(upload, |error| quorum == Quorum::GiveUp && error.lacks_quorum()).await;

@@ -142,6 +142,12 @@ async fn the_operators_list_decides_for_new_devices_and_groups_and_lets_old_grou
     let is_refusal =
         |error: Error| error.message.contains("is x25519, but this service allows only p384, p256");
     assert!(is_refusal(connect(&service, "dee", Some("x25519")).await.err().unwrap()));
+    let dee = connect(&service, "dee", None).await.unwrap();
+    assert_eq!(dee.cipher_suite(), "p384", "a refused state can still follow the list");
+    dee.stop().await;
+    let mut reinstalled = Connect::new("ann", service.folder.join("ann-again"));
+    (reinstalled.gateway, reinstalled.cipher_suite) = (service.url(), Some("x25519".into()));
+    assert!(is_refusal(App::connect(reinstalled).await.err().unwrap()));
 
     let (ann, bob) =
         (connect(&service, "ann", None).await.unwrap(), connect(&service, "bob", None).await.unwrap());
@@ -151,7 +157,7 @@ async fn the_operators_list_decides_for_new_devices_and_groups_and_lets_old_grou
         group.update().await.unwrap();
         reads(&bob, &group, &group.post("after").await.unwrap()).await;
     }
-    for kind in KINDS {
+    for kind in [GroupKind::Mls, GroupKind::Demls] {
         assert!(is_refusal(create(&ann, kind, "bob").await.err().unwrap()), "{kind:?}");
     }
     tokio::join!(ann.stop(), bob.stop(), cid.stop());

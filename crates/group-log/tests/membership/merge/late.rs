@@ -79,12 +79,13 @@ fn a_late_roster_counts_no_decision_of_somebody_whose_removal_it_could_not_judge
 }
 
 #[test]
-fn a_late_roster_counts_the_decisions_that_somebody_makes_after_reading_their_undone_removal() {
+fn a_late_roster_counts_the_decisions_that_somebody_makes_in_a_state_after_their_undone_removal() {
     let (mut shore, mut first) = (Side::start(), Side::start());
     first.act(1, "eve", "-dee");
     first.act(2, "eve", "+dee");
     shore.act_in_log(3, "ann", "+fay");
     shore.meet(&mut first);
+    shore.act_in_log(4, "ann", "rotates");
     let mut second = shore.clone();
     second.act(5, "dee", "-fay");
     shore.act_in_log(6, "ann", "rotates");
@@ -117,7 +118,8 @@ fn a_member_who_states_an_old_position_puts_nobody_in_doubt() {
 fn a_stored_replica_keeps_its_newest_unjudged_restrictions() {
     let counts = |log: &Replica| {
         let mut log = Replica::decode(&log.encode()).unwrap();
-        lost(&mut log, (200, 5), "dee", vec![removal("ann")], 5);
+        // The position is a lie.
+        lost(&mut log, (200, 5), "dee", vec![removal("ann")], 199);
         log.holds(&removal("ann"))
     };
     let sample = include_bytes!("roster-5.sample");

@@ -378,6 +378,20 @@ fn a_device_that_loses_its_leaf_by_repeating_an_undone_leave_is_added_again_besi
 }
 
 #[test]
+fn a_member_is_added_again_if_a_gateway_that_is_behind_has_a_refused_removal_carried_out() {
+    let (dee, mut log) = (device("dee"), Side::start().log);
+    record_lost(&mut log, 2, "ann", &[Act::Remove(device("eve").person().clone())], (1, &[]));
+    record_lost(&mut log, 3, "eve", &[Act::Remove(dee.person().clone())], (1, &[]));
+    let (mut tree, link) = (Side::start().tree, |id| Handshake::link(EntryId([id; 32]), StateId([0; 32])));
+    tree.devices.retain(|of| *of != device("eve"));
+    log.record(4, 1, &Handshake { purpose: Purpose::Repair { position: 3 }, ..link(4) }, Outcome::Won(&tree));
+    assert!(log.awaited().is_empty());
+    tree.devices.retain(|of| *of != dee);
+    log.record(5, 4, &link(5), Outcome::Won(&tree));
+    assert_eq!(Vec::from_iter(log.awaited()), [&dee]);
+}
+
+#[test]
 fn somebody_who_has_left_and_returned_can_leave_again() {
     let (eve, mut log) = (device("eve"), Side::start().log);
     let leave = |id: u8, anchor| {

@@ -62,6 +62,9 @@ impl Guest {
     }
 }
 
+/// For how many invitees without a KeyPackage one call finds out whether they have another cipher suite.
+const MAX_EXPLAINED_INVITEES: usize = 4;
+
 impl GroupDriver<'_> {
     pub(super) async fn prepare(&self, keys: &[Key], run: &mut Run) -> Result<Flow, Error> {
         let state = self.state();
@@ -133,10 +136,12 @@ impl GroupDriver<'_> {
         for guest in guests.iter().filter(|guest| {
             !guest.is_present && !guest.invite.replaces && guest.invite.key_package.is_empty()
         }) {
-            if let Some((id, _)) = guest
-                .devices
-                .first()
-                .filter(|_| guest.devices.iter().all(|(id, _)| !claimed.contains_key(id)))
+            // Each takes a call, and a KeyPackage of the invitee.
+            if reasons.len() < MAX_EXPLAINED_INVITEES
+                && let Some((id, _)) = guest
+                    .devices
+                    .first()
+                    .filter(|_| guest.devices.iter().all(|(id, _)| !claimed.contains_key(id)))
             {
                 reasons.insert(guest.key, named(id, self.key_packages().why_none(id, suite).await));
             }

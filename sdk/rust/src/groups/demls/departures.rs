@@ -86,7 +86,9 @@ impl BranchWork<'_> {
         else {
             return;
         };
-        if log.roster().is_too_old(&statement.seen) || log.doubts_author_of(handshake) {
+        if log.roster().is_too_old(&statement.seen)
+            || log.doubts_author_of(handshake, self.anchor(&handshake.parent))
+        {
             let is_removed = |of: &&Device| statement.acts.iter().any(|act| act.removes(of));
             let removed = Vec::from_iter(
                 log.tree().devices.iter().filter(is_removed).map(|of| MemberId::from(of.client())),
