@@ -439,6 +439,10 @@ id: string,
  */
 kind: GroupKind,
 /**
+ * The name of its cipher suite, which is that of this device.
+ */
+cipherSuite: string,
+/**
  * Whether this client is a member.
  */
 status: GroupStatus,
@@ -751,7 +755,7 @@ next: string | undefined,
  */
 isComplete: boolean, };
 
-export type Settings = { id: Uint8Array, patienceMs: number, keyPackages: number, keyLifetimeMs: number | undefined, keptMessages: number,
+export type Settings = { id: Uint8Array, cipherSuite: string | undefined, patienceMs: number, keyPackages: number, keyLifetimeMs: number | undefined, keptMessages: number,
 /**
  * Invitations wait to be accepted.
  */
