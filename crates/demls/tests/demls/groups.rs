@@ -7,7 +7,7 @@ use crate::common::*;
 
 #[test]
 fn every_supported_ciphersuite_carries_a_group_through_its_life() {
-    for suite in demls::crypto::ciphersuites(&Client::new("").crypto) {
+    for suite in demls::CIPHERSUITES {
         let [alice, bob, carol] = ["alice", "bob", "carol"].map(|name| Client::with_suite(name, suite));
         for policy in POLICIES {
             let mut groups = group_of(policy, &[&alice, &bob]);

@@ -32,8 +32,7 @@ impl OpenMlsProvider for Faulty {
 
 #[test]
 fn members_commit_resync_and_remove_although_a_leaf_has_an_invalid_key() {
-    let suites = demls::crypto::ciphersuites(&Client::new("").crypto);
-    for (suite, policy) in suites.into_iter().flat_map(|suite| POLICIES.map(|of| (suite, of))) {
+    for (suite, policy) in demls::CIPHERSUITES.into_iter().flat_map(|suite| POLICIES.map(|of| (suite, of))) {
         let [ann, bob, mal] = ["ann", "bob", "mal"].map(|name| Client::with_suite(name, suite));
         let [anns, bobs, mut mals] = group_of(policy, &[&ann, &bob, &mal]).try_into().ok().unwrap();
         // The key of the root is derived first, and then that of the leaf.

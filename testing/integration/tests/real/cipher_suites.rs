@@ -34,7 +34,9 @@ async fn reads(app: &App, group: &Group, post: &str) -> Group {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(DEADLINE, read).await.expect("the post arrives")
+    timeout(DEADLINE, read)
+        .await
+        .unwrap_or_else(|_| panic!("the post does not arrive: {:?}", group.item(post)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -127,9 +129,8 @@ async fn the_operators_list_decides_for_new_devices_and_groups_and_lets_old_grou
     let (ann, bob) =
         (connect(&service, "ann", None).await.unwrap(), connect(&service, "bob", None).await.unwrap());
     let mut old = Vec::new();
-    for kind in KINDS {
+    for kind in [GroupKind::Mls, GroupKind::Demls] {
         let group = create(&ann, kind, "bob").await.unwrap();
-        bob.join_dimls().await.unwrap();
         reads(&bob, &group, &group.post("before").await.unwrap()).await;
         old.push(group.id().to_string());
     }

@@ -47,10 +47,13 @@ impl Service {
         Service { gateway: start_gateway(&self.cluster, &self.folder.join(name), "").await, ..self }
     }
 
-    /// Starts the gateway again, with `--cipher-suites`. Clients have to be opened again.
+    /// The same, with `--cipher-suites`.
     pub(crate) async fn allow(self, cipher_suites: &str) -> Service {
         self.gateway.stop().await;
-        Service { gateway: start_gateway(&self.cluster, &self.folder, cipher_suites).await, ..self }
+        Service {
+            gateway: start_gateway(&self.cluster, &self.folder.join("strict"), cipher_suites).await,
+            ..self
+        }
     }
 
     pub(crate) fn url(&self) -> String {
