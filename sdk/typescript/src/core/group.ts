@@ -45,6 +45,7 @@ export class CoreGroup implements Group {
     this.view = {
       id,
       kind: "mls",
+      cipherSuite: "",
       status: "joining",
       ...nothing,
       name: undefined,
