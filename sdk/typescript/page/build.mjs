@@ -8,7 +8,8 @@ const here = (name) => fileURLToPath(new URL(name, import.meta.url))
 
 async function bundle(entry) {
   const options = { bundle: true, platform: "browser", format: "esm", minify: true, write: false, legalComments: "inline" }
-  const { outputFiles } = await build({ entryPoints: [here(entry)], ...options })
+  // Only P-256 and P-384 on ts-mls need it.
+  const { outputFiles } = await build({ entryPoints: [here(entry)], external: ["@noble/curves"], ...options })
   return outputFiles[0].text
 }
 
