@@ -171,9 +171,10 @@ impl BranchWork<'_> {
                     may_retell: self.may_name_at_head(me.as_bytes(), &members, roles.as_ref()),
                 }
             }
-            // This client is a member only on a branch. No list saves a late name, because its copy needs the permission.
+            // This client is a member only on a branch. No list saves its own late name, because the copy needs the permission.
             None => {
-                let is_lapsed = is_lapsed || (recorded.is_late && recorded.standing == Standing::Lapsed);
+                let is_lapsed =
+                    is_lapsed || (is_own && recorded.is_late && recorded.standing == Standing::Lapsed);
                 Judgement { holds: may_count && !is_lapsed, is_missed: false, may_retell: false }
             }
         };
