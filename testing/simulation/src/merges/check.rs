@@ -177,7 +177,11 @@ impl Crew<'_> {
                 && (self.ledger.was_invited_without(reader)
                     || post.awaited.contains(&reader)
                     || number < self.devices[reader.0].out_after_posts);
-            if must_arrive && has_stayed(reader) && lacks_it && !may_lack_keys {
+            // A post does not wait for the new leaf of a member whose removal the log has ahead of their next invitation.
+            let was_told = post.unlisted.contains(&reader)
+                && self.devices[reader.0].has_lost_its_leaf
+                && number < self.devices[reader.0].missed_after_posts;
+            if must_arrive && has_stayed(reader) && lacks_it && !may_lack_keys && !was_told {
                 faults.push(format!("delivery: {name} does not show {text} of {author}"));
             }
             if since.is(presence(reader), Value::Out) == Some(true)

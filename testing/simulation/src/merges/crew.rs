@@ -55,6 +55,10 @@ pub(super) struct Device {
     pub(super) has_left: bool,
     /// How many posts there were when it last was out, and so deleted its keys.
     pub(super) out_after_posts: usize,
+    /// It has had to wait for a new leaf.
+    pub(super) has_lost_its_leaf: bool,
+    /// How many posts there were when it was last told that it has missed some.
+    pub(super) missed_after_posts: usize,
     /// The texts that it has decrypted, whether or not it shows them.
     pub(super) read: BTreeSet<String>,
     /// The subjects of the changes that it was told have failed.
@@ -72,6 +76,8 @@ pub(super) struct Post {
     pub(super) absent: Vec<DeviceId>,
     /// The devices whose invitation a site had yet to report, and that the author did not list. A post does not wait for an addition.
     pub(super) awaited: Vec<DeviceId>,
+    /// The devices that the author did not list as members.
+    pub(super) unlisted: Vec<DeviceId>,
     /// Its gateway was evicted before it had reported the post, so only its author can deliver it.
     pub(super) is_late: bool,
     is_reported: bool,
@@ -189,6 +195,8 @@ impl<'h> Crew<'h> {
                     EventKind::Changed { .. } | EventKind::Connection { .. } => continue,
                     EventKind::Message { message, .. } => _ = device.read.insert(message.text.clone()),
                     EventKind::ChangeFailed { change, .. } => device.failures.push(change.subject.clone()),
+                    EventKind::Missed { .. } => device.missed_after_posts = self.posts.len(),
+                    EventKind::WentBack { to: None, .. } => device.has_lost_its_leaf = true,
                     EventKind::Conflict { member, .. } => device.failures.push(member.clone()),
                     // Somebody who has left sees the new invitation.
                     EventKind::Joined => device.was_told_to_leave |= device.has_left,
@@ -344,10 +352,10 @@ impl<'h> Crew<'h> {
         };
         let absent = self.cast.devices().filter(is_absent).collect();
         let listed = group.state().map(|state| state.members).unwrap_or_default();
-        let is_awaited = |device: &DeviceId| {
-            self.ledger.may_be_unknown_at(*device, Place::Shore) && !listed.contains(&self.client_id(*device))
-        };
-        let awaited = self.cast.devices().filter(is_awaited).collect();
+        let unlisted =
+            Vec::from_iter(self.cast.devices().filter(|of| !listed.contains(&self.client_id(*of))));
+        let awaited =
+            unlisted.iter().copied().filter(|of| self.ledger.may_be_unknown_at(*of, Place::Shore)).collect();
         self.posts.push(Post {
             text,
             author,
@@ -356,6 +364,7 @@ impl<'h> Crew<'h> {
             is_accepted,
             absent,
             awaited,
+            unlisted,
             is_late: false,
             is_reported,
         });

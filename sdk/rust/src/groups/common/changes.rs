@@ -67,8 +67,11 @@ impl Base {
     }
 
     pub(crate) fn tell_missed(&mut self, first: u64, last: u64) {
-        self.events.push(EventKind::EntriesMissed { first, last });
-        self.notify(Notice::EntriesMissed { first, last });
+        // A mark can list many messages.
+        if self.notices.last() != Some(&Notice::EntriesMissed { first, last }) {
+            self.events.push(EventKind::EntriesMissed { first, last });
+            self.notify(Notice::EntriesMissed { first, last });
+        }
     }
 
     /// This client has joined by an external commit. A lost phone may still read with another leaf under its name.

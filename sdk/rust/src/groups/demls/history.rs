@@ -163,7 +163,11 @@ impl BranchWork<'_> {
         let is_its_own = !is_original && history::find(self.db, &self.group, &made.own_id())?.is_some();
         let id = if is_its_own { made.own_id() } else { made.message_id() };
         let stored = history::find(self.db, &self.group, &id)?.filter(|_| rank != Rank::UNDECIDED);
-        self.track_resends(made, recorded, is_read || stored.is_some());
+        let has_it = is_read || stored.is_some();
+        self.track_resends(made, recorded, has_it);
+        if !has_it {
+            self.report_if_without_leaf(made, recorded)?;
+        }
         if let Some((Rank::UNDECIDED, number)) = stored {
             self.base.settled.push(number);
         }

@@ -1,32 +1,61 @@
-//! Late messages that this client cannot decrypt. Only their authors can send them again.
+//! Messages that this client cannot decrypt.
 //!
-//! Invariant: each of them arrives, or is reported as missed once its author or this client is out of the group.
+//! Invariant: a late one arrives, because its author sends it again, or is reported as missed once that author or this client is out of the
+//! group. One that was written while this member awaited a new leaf is reported at once.
 
 use std::collections::BTreeSet;
 
 use group_log::merge::{AuthorDevice, Standing};
 
 use super::{history::Recorded, process::Made, standing::includes, work::BranchWork};
-use crate::{limits::MAX_AWAITED_RESENDS, model::Place, store::AwaitedResend};
+use crate::{
+    error::Error,
+    limits::MAX_AWAITED_RESENDS,
+    model::Place,
+    store::{AwaitedResend, Status, changes, timeline},
+};
+
+fn counts(made: &Made<'_>, recorded: Recorded) -> bool {
+    made.standing != Standing::Banned && recorded.author_device != AuthorDevice::Retired
+}
 
 impl BranchWork<'_> {
     /// The log has recorded a message, which this client has or lacks.
     pub(super) fn track_resends(&mut self, made: &Made<'_>, recorded: Recorded, has_it: bool) {
         let Some(author) = made.author else { return };
         let (entry, awaited) = (made.first_entry().0, &mut self.fork.awaited_resends);
-        let counts = made.standing != Standing::Banned && recorded.author_device != AuthorDevice::Retired;
         let is_of_author = |of: &AwaitedResend| of.author.0 == author.as_bytes();
         match made.place {
             _ if has_it => awaited.retain(|of| !is_of_author(of) || of.entry != entry),
             // A copy may be that of an earlier message.
             _ if entry != made.id.0 && awaited.iter().any(is_of_author) => {}
             // A client resends in order, so the last message stands for all.
-            Place::Side { seq, .. } if recorded.is_late && counts => {
+            Place::Side { seq, .. } if recorded.is_late && counts(made, recorded) => {
                 awaited.retain(|of| !is_of_author(of));
                 awaited.push(AwaitedResend { author: author.into(), entry, seq });
             }
             _ => {}
         }
+    }
+
+    /// The log has recorded a message that this client lacks. If the log had removed this member's leaf by then, the message was written
+    /// without it, because a post does not wait for an addition.
+    pub(super) fn report_if_without_leaf(
+        &mut self,
+        made: &Made<'_>,
+        recorded: Recorded,
+    ) -> Result<(), Error> {
+        let (Place::Canonical { seq } | Place::Side { seq, .. }) = made.place else { return Ok(()) };
+        if !recorded.is_late
+            && counts(made, recorded)
+            && self.record.status != Status::Joining
+            && !self.states.contains(&made.parent)
+            && changes::departure(self.db, &self.group, &timeline::own_id(self.db)?)?
+                .is_some_and(|epoch| epoch <= made.epoch)
+        {
+            self.tell_missed(seq, seq);
+        }
+        Ok(())
     }
 
     /// Reports the marks with messages that can no longer arrive.
