@@ -141,8 +141,9 @@ service_kit::settings! {
         /// keep it open; 0 disables heartbeats [default: 47].
         #[arg(long, env = "CONCORDAT_HEARTBEAT_SECONDS", value_name = "SECONDS")]
         pub heartbeat_seconds: Option<u32>,
-        /// Cipher suites that new groups and new clients may use, with the preferred one first: x25519, p256,
-        /// x25519-chacha, p384, or a suite's number. Comma-separated. If unset, all are allowed.
+        /// Cipher suites that new groups and new clients may use: x25519, p256, x25519-chacha, p384, or a
+        /// suite's number. Comma-separated. If unset, all are allowed. A new device that names no suite takes
+        /// x25519 if that is allowed, and else the first one.
         #[arg(long, env = "CONCORDAT_CIPHER_SUITES", value_delimiter = ',', value_name = "SUITE")]
         pub cipher_suites: Option<Vec<String>>,
         /// Public push services that may receive push notifications: HOST, HOST:PORT, *.DOMAIN, or * for any

@@ -7,7 +7,7 @@ use concordat_proto::{
     convert,
     gateway::v1::{
         ClaimKeyPackageRequest, ClaimKeyPackageResponse, ClaimKeyPackagesRequest, ClaimKeyPackagesResponse,
-        ClaimedKeyPackage, UploadKeyPackagesRequest, UploadKeyPackagesResponse,
+        ClaimedKeyPackage, OtherCipherSuite, UploadKeyPackagesRequest, UploadKeyPackagesResponse,
     },
     log::v1::{KeyPackage, KeyPackageInfo, Reason},
     ordering::v1::{
@@ -15,7 +15,7 @@ use concordat_proto::{
         KeyPackagesUploaded, UploadKeyPackages, command,
     },
 };
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use group_log::{ClientId, account::Presented};
 
 use super::Api;
@@ -161,7 +161,38 @@ impl Api {
                 .map(|answer| answer.claimed.iter().find(|of| of.client_id == owner.as_bytes()));
             settle(claim, got.map(|of| of.and_then(|of| of.key_package.as_ref())));
         }
-        answer
+        let mut answer = answer?;
+        if !request.cipher_suites.is_empty() {
+            let mut reads = Vec::new();
+            for owner in owners.iter().filter(|owner| answer.without.contains(&owner.to_bytes())) {
+                reads.push(self.other_cipher_suite(owner, &claimer, &request.cipher_suites));
+            }
+            answer.other_cipher_suites = join_all(reads).await.into_iter().flatten().collect();
+        }
+        Ok(answer)
+    }
+
+    /// Explains why a claim has found no KeyPackage. It shows no more than a claim for any suite would, so nothing to a blocked claimer.
+    async fn other_cipher_suite(
+        &self,
+        owner: &ClientId,
+        claimer: &ClientId,
+        wanted: &[u32],
+    ) -> Option<OtherCipherSuite> {
+        let ask = async |linearizable| {
+            let status = self.cluster.reader.key_package_status(owner, claimer, linearizable).await?;
+            Ok(status.key_packages.last().map(|info| info.cipher_suite))
+        };
+        let copied = |site: &SiteDirectory| {
+            let newest = site.last_resorts(claimer, std::slice::from_ref(owner), |_| true)?.pop()?;
+            let newest =
+                newest.as_ref().and_then(|of| group_log::key_package::KeyPackage::read(&of.key_package).ok());
+            Some(newest.map(|read| read.cipher_suite.into()))
+        };
+        let cipher_suite =
+            self.directory.read(&[owner.person()], ask(true), copied, ask(false)).await.ok()??;
+        (!wanted.contains(&cipher_suite))
+            .then(|| OtherCipherSuite { client_id: owner.to_bytes(), cipher_suite })
     }
 
     async fn claim_begun(

@@ -60,6 +60,30 @@ enum Quorum {
     GiveUp,
 }
 
+/// The result of claims for one cipher suite.
+pub(super) struct Claimed {
+    suite: Ciphersuite,
+    pub(super) key_packages: BTreeMap<MemberId, Vec<u8>>,
+    /// The suites of the clients that have only KeyPackages of another one, according to the gateway.
+    other_suites: BTreeMap<MemberId, u16>,
+}
+
+impl Claimed {
+    pub(super) fn extend(&mut self, more: Claimed) {
+        self.key_packages.extend(more.key_packages);
+        self.other_suites.extend(more.other_suites);
+    }
+
+    pub(super) fn why_none(&self, client: &MemberId) -> Error {
+        let Some(theirs) = self.other_suites.get(client) else { return no_key_package() };
+        let [theirs, ours] = [*theirs, self.suite.into()].map(public_group::Suite::describe);
+        let message = format!(
+            "the group has the cipher suite {ours}, and the invitee has {theirs}; they need a device with {ours}"
+        );
+        CallError::refused(Code::ResourceExhausted, Reason::KeyPackagesExhausted, message).into()
+    }
+}
+
 /// Publishes this client's KeyPackages, and claims those of others.
 pub(crate) struct KeyPackages<'a> {
     context: Context<'a>,
@@ -137,7 +161,7 @@ impl Client {
                 true,
             )
             .await?;
-        claimed.into_values().next().map(Bytes::from).ok_or_else(no_key_package)
+        claimed.key_packages.into_values().next().map(Bytes::from).ok_or_else(no_key_package)
     }
 }
 
@@ -214,8 +238,8 @@ impl KeyPackages<'_> {
         suite: Ciphersuite,
         claim_id: [u8; 16],
         all: bool,
-    ) -> Result<BTreeMap<MemberId, Vec<u8>>, Error> {
-        let mut claimed = BTreeMap::new();
+    ) -> Result<Claimed, Error> {
+        let mut claimed = Claimed { suite, key_packages: BTreeMap::new(), other_suites: BTreeMap::new() };
         for clients in clients.chunks(CLAIM_CLIENTS) {
             // The same clients under the same id get the same answer.
             let hash = |hash: Sha256, client: &MemberId| hash.chain_update(&client.0).chain_update([0]);
@@ -232,28 +256,22 @@ impl KeyPackages<'_> {
                 Err(error) if error.code == Code::Unimplemented => self.claim_each(request).await?,
                 answer => answer?,
             };
+            let others = answer.other_cipher_suites.into_iter();
+            claimed
+                .other_suites
+                .extend(others.filter_map(|of| {
+                    Some((MemberId(of.client_id.into()), of.cipher_suite.try_into().ok()?))
+                }));
             if let Some(without) = answer.without.into_iter().next().filter(|_| all) {
                 let without = MemberId(without.into());
-                return Err(named(&without, self.why_none(&without, suite).await));
+                return Err(named(&without, claimed.why_none(&without)));
             }
             let key_package = |of: ClaimedKeyPackage| {
                 Some((MemberId(of.client_id.into()), of.key_package?.key_package.into()))
             };
-            claimed.extend(answer.claimed.into_iter().filter_map(key_package));
+            claimed.key_packages.extend(answer.claimed.into_iter().filter_map(key_package));
         }
         Ok(claimed)
-    }
-
-    /// Why a client has no KeyPackage of a suite. Only a claim shows which suite it has, and that follows the rules for blocked claimers.
-    pub(super) async fn why_none(&self, client: &MemberId, suite: Ciphersuite) -> Error {
-        let claim = ClaimKeyPackageRequest { client_id: client.0.clone().into(), claim_id: Bytes::new() };
-        let claimed = self.transport().claim_key_package(claim).await.ok().and_then(|of| of.key_package);
-        let theirs = claimed.and_then(|of| {
-            group_log::key_package::KeyPackage::read(&of.key_package).ok().map(|read| read.cipher_suite)
-        });
-        theirs
-            .filter(|theirs| *theirs != u16::from(suite))
-            .map_or_else(no_key_package, |theirs| other_suite(theirs, suite))
     }
 
     /// Claims one client at a time and for any cipher suite, from an older gateway.
@@ -411,14 +429,6 @@ impl KeyPackages<'_> {
 
 /// No usable KeyPackage of a client is left. Apps show this text to users, and also receive it as the stored
 /// reason of a failed change. It must not reveal whether the person is unknown or has blocked the caller.
-fn other_suite(theirs: u16, ours: Ciphersuite) -> Error {
-    let [theirs, ours] = [theirs, ours.into()].map(public_group::Suite::describe);
-    let message = format!(
-        "the group has the cipher suite {ours}, and the invitee has {theirs}; they need a device with {ours}"
-    );
-    CallError::refused(Code::ResourceExhausted, Reason::KeyPackagesExhausted, message).into()
-}
-
 pub(super) fn no_key_package() -> Error {
     let message = "there is no such person, or they cannot receive invitations now; check the name, or try again after they have been online";
     CallError::refused(Code::ResourceExhausted, Reason::KeyPackagesExhausted, message).into()

@@ -409,7 +409,7 @@ fn key_packages_of_other_cipher_suites_keep_nobody_out() {
         Identity::create(&mut store, id("bob"), Ciphersuite::MLS_128_DHKEMP256_AES128GCM_SHA256_P256)
             .unwrap();
         let other =
-            service.member(store, "bob", 0, Options { one_time_key_packages: 2, ..Options::default() });
+            service.member(store, "bob", 0, Options { one_time_key_packages: 1, ..Options::default() });
         cy.publish_key_packages().await.unwrap();
         other.publish_key_packages().await.unwrap();
         for is_old in [false, true] {
@@ -420,7 +420,7 @@ fn key_packages_of_other_cipher_suites_keep_nobody_out() {
             let [missing] = &invited.missing[..] else { panic!("{invited:?}") };
             assert!(missing.reason.to_string().contains("bob"), "{}", missing.reason);
             assert!(is_old || missing.reason.to_string().contains("p256"), "{}", missing.reason);
-            // Each attempt takes one KeyPackage, which shows the invitee's suite.
+            // A gateway that cannot be asked for a cipher suite hands out any.
             let left = published(service, "bob", true).len();
             assert_eq!(left, usize::from(!is_old));
         }

@@ -46,7 +46,7 @@ impl GroupDriver<'_> {
         let claim =
             key_packages.claim(&devices, self.look(MlsGroup::ciphersuite)?, self.rng().bytes(), false);
         let Ok(Ok(claimed)) = timeout(wait, claim).await else { return Ok(None) };
-        let asked = claimed.into_iter().filter(|(id, _)| devices.contains(id));
+        let asked = claimed.key_packages.into_iter().filter(|(id, _)| devices.contains(id));
         Ok(Some(asked.map(|(client_id, key_package)| Invitee { client_id, key_package }).collect()))
     }
 

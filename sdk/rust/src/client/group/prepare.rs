@@ -1,7 +1,7 @@
 //! The step that prepares invitations: it finds each invitee's devices, and gets a valid KeyPackage for each
 //! that needs a leaf.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use concordat_proto::{
     gateway::v1::{ListDevicesRequest, ReadEntriesRequest},
@@ -16,7 +16,7 @@ use super::{
     drive::{Flow, Run},
 };
 use crate::{
-    client::key_packages::no_key_package,
+    client::key_packages::{Claimed, no_key_package},
     error::Error,
     groups::common::{
         self, Requirements, Seat,
@@ -61,9 +61,6 @@ impl Guest {
         }
     }
 }
-
-/// For how many invitees without a KeyPackage one call finds out whether they have another cipher suite.
-const MAX_EXPLAINED_INVITEES: usize = 4;
 
 impl GroupDriver<'_> {
     pub(super) async fn prepare(&self, keys: &[Key], run: &mut Run) -> Result<Flow, Error> {
@@ -132,20 +129,6 @@ impl GroupDriver<'_> {
         }
         let claim_id = *run.claim_id.get_or_insert_with(|| self.rng().bytes());
         let claimed = self.claim_for(&guests, suite, claim_id).await?;
-        let mut reasons = BTreeMap::new();
-        for guest in guests.iter().filter(|guest| {
-            !guest.is_present && !guest.invite.replaces && guest.invite.key_package.is_empty()
-        }) {
-            // Each takes a call, and a KeyPackage of the invitee.
-            if reasons.len() < MAX_EXPLAINED_INVITEES
-                && let Some((id, _)) = guest
-                    .devices
-                    .first()
-                    .filter(|_| guest.devices.iter().all(|(id, _)| !claimed.contains_key(id)))
-            {
-                reasons.insert(guest.key, named(id, self.key_packages().why_none(id, suite).await));
-            }
-        }
         let has_untouched =
             |(_, seats): &(_, Vec<Seat>)| !seats.is_empty() && seats.iter().all(|seat| seat.untouched);
         let are_welcomes_gone =
@@ -156,10 +139,7 @@ impl GroupDriver<'_> {
                 _ => work.look(Requirements::of).map(Some),
             };
             for guest in &guests {
-                let leaves = match reasons.remove(&guest.key) {
-                    Some(reason) => Err(reason),
-                    None => self.new_leaves(work, &requirements, guest, &claimed, are_welcomes_gone),
-                };
+                let leaves = self.new_leaves(work, &requirements, guest, &claimed, are_welcomes_gone);
                 // It may have been cancelled meanwhile.
                 if work.intents.queued(&[guest.key]).next().is_none() {
                     continue;
@@ -212,7 +192,7 @@ impl GroupDriver<'_> {
         guests: &[Guest],
         suite: Ciphersuite,
         claim_id: [u8; 16],
-    ) -> Result<BTreeMap<MemberId, Vec<u8>>, Error> {
+    ) -> Result<Claimed, Error> {
         let (mut needed, mut others) = (BTreeSet::new(), BTreeSet::new());
         for guest in guests.iter().filter(|guest| guest.invite.key_package.is_empty()) {
             let is_needed = guest.is_whole && !guest.is_present && guest.devices.len() == 1;
@@ -233,13 +213,14 @@ impl GroupDriver<'_> {
         work: &Work<'_>,
         requirements: &Result<Option<Requirements>, Error>,
         guest: &Guest,
-        claimed: &BTreeMap<MemberId, Vec<u8>>,
+        claimed: &Claimed,
         are_welcomes_gone: bool,
     ) -> Result<Vec<NewLeaf>, Error> {
         let (mut leaves, mut stale, mut refusal) = (Vec::new(), Vec::new(), None);
         for (id, seats) in &guest.devices {
             let at_hand = Some(&guest.invite.key_package).filter(|bytes| !bytes.is_empty());
-            let invitee = at_hand.or(claimed.get(id)).ok_or_else(no_key_package).and_then(|key_package| {
+            let invitee = at_hand.or(claimed.key_packages.get(id)).ok_or_else(|| claimed.why_none(id));
+            let invitee = invitee.and_then(|key_package| {
                 let invitee = Invitee { client_id: id.clone(), key_package: key_package.clone() };
                 Ok((
                     self.signature_key_of(
