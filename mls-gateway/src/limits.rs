@@ -171,6 +171,9 @@ pub(crate) const MERGE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Bytes of recent entries of all groups together that subscribers share.
 pub(crate) const RING_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Bytes of one entry's attachments that are kept with it for validation.
+pub(crate) const RING_ATTACHMENT_BYTES_MAX: usize = RING_BYTES_PER_GROUP_MAX / 8;
+
 /// Bytes of recent entries of one group.
 pub(crate) const RING_BYTES_PER_GROUP_MAX: usize = 8 * 1024 * 1024;
 /// What an entry in a ring counts for beside its payload, in bytes.

@@ -37,7 +37,10 @@ use crate::{
     grpc,
     heartbeat::HeartbeatLayer,
     identity::{Authenticator, Devices, KeyRefreshLayer, Restrictions, TrustMetadata},
-    limits::{CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, SCRUB_INTERVAL, SHUTDOWN_DEADLINE},
+    limits::{
+        CATCH_UP_ENTRIES_MAX, CLIENT_MESSAGE_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, SCRUB_INTERVAL,
+        SHUTDOWN_DEADLINE,
+    },
     metrics,
     mls::AllowedSuites,
     paths::Paths,
@@ -326,7 +329,11 @@ impl Gateway {
         });
         tasks.push(spawn(watch_cluster(&readiness, Arc::clone(&cluster), serves_alone, drain.clone())));
         let status = demls.as_ref().map(|registry| Arc::clone(registry.status()));
-        let validator = Arc::new(Validator::new(Arc::clone(&cluster.reader) as _));
+        let feeds = Arc::clone(&fanout);
+        let recent = Box::new(move |group_id: &_, seq| {
+            feeds.recent_entries(group_id, seq, CATCH_UP_ENTRIES_MAX as usize)
+        });
+        let validator = Arc::new(Validator::new(Arc::clone(&cluster.reader) as _, recent));
         let rosters = Rosters::new(Arc::clone(&cluster), Arc::clone(&validator), Arc::clone(&fanout));
         let meter = Arc::new(Meter::new(parts.quotas, Arc::clone(&parts.clock)));
         let admission = Admission::new(authenticator, Arc::clone(&meter));

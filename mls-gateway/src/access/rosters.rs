@@ -255,8 +255,23 @@ impl Rosters {
         self.cached.lock().rosters.get(group_id).cloned()
     }
 
+    /// The roster that has come with a later commit, if it has the same members. It is what a read would return.
+    fn advanced(&self, group_id: &GroupId, cached: &Roster) -> Option<Roster> {
+        let changed_seq = cached.changed_seq.filter(|seq| *seq > 0)?;
+        let sent = self.fanout.roster(group_id)?;
+        let version = Version { void_seq: sent.void_seq, epoch: sent.epoch };
+        if sent.changed_seq != changed_seq || version <= cached.version {
+            return None;
+        }
+        let head = Head { kind: cached.kind.into(), ..Head::default() };
+        let roster = replicated(&head, sent, Some((changed_seq, cached))).ok()?;
+        self.keep(group_id, roster.clone());
+        Some(roster)
+    }
+
     fn fresh(&self, group_id: &GroupId, freshness: Freshness) -> Option<Roster> {
         let roster = self.cached(group_id)?;
+        let roster = self.advanced(group_id, &roster).unwrap_or(roster);
         let followed = || {
             let (epoch, void_seq, last) = self.fanout.live_position(group_id)?;
             (roster.version >= Version { void_seq, epoch }).then_some(last)

@@ -327,6 +327,7 @@ impl Task {
                 cursor: Some(group.sink.cursor()),
                 max_page_bytes: if is_site { SITE_PAGE_BYTES } else { 0 },
                 max_entry_bytes: if is_site && group.sink.takes_omitted() { SITE_ENTRY_BYTES_MAX } else { 0 },
+                with_roster: group.sink.takes_roster(),
             }),
             Some(Followed::Inbox(inbox)) => Request::FollowInbox(FollowInbox {
                 id: asked,

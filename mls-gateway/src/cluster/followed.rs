@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::AtomicU32};
 use concordat_proto::{
     convert,
     log::v1::{CanonicalCursor, Entry, Head, Pruned, Reason, Refused},
-    ordering::v1::subscribe_response::Response,
+    ordering::v1::{Roster, subscribe_response::Response},
 };
 use group_log::GroupId;
 use parking_lot::Mutex;
@@ -24,7 +24,7 @@ pub trait GroupSink: Send + Sync + 'static {
     /// Where to go on.
     fn cursor(&self) -> CanonicalCursor;
     /// The next entries. False if not all are taken in: they are asked for again, from the cursor. Fails if they do not fit those before.
-    fn entries(&self, entries: Vec<Entry>) -> Result<bool, String>;
+    fn entries(&self, entries: Vec<Entry>, roster: Option<Roster>) -> Result<bool, String>;
     /// Everything up to this head was delivered. Fails if it does not fit.
     fn caught_up(&self, head: Head) -> Result<(), String>;
     /// The group can not be followed any longer, on no node.
@@ -39,6 +39,10 @@ pub trait GroupSink: Send + Sync + 'static {
     }
     /// Whether it takes entries whose content is left out (`Entry.omitted`).
     fn takes_omitted(&self) -> bool {
+        false
+    }
+    /// Whether commits are to come with the cluster's roster.
+    fn takes_roster(&self) -> bool {
         false
     }
 }
@@ -121,7 +125,10 @@ impl FollowedGroup {
     pub(super) fn take(&self, response: Response) -> Onward {
         let mut node = self.node.lock();
         let taken = match response {
-            Response::Entries(entries) => self.sink.entries(entries.entries).inspect(|_| node.mismatches = 0),
+            Response::Entries(page) => {
+                let taken = self.sink.entries(page.entries, page.roster);
+                taken.inspect(|_| node.mismatches = 0)
+            }
             Response::CaughtUp(head) => self.sink.caught_up(head).map(|()| true),
             Response::Refused(refused) => return self.refused(&mut node, refused),
             Response::Pruned(pruned) => return self.refused(&mut node, refused_as_pruned(&pruned)),
@@ -202,7 +209,7 @@ mod tests {
             CanonicalCursor { seq: *self.seq.lock(), ..CanonicalCursor::default() }
         }
 
-        fn entries(&self, entries: Vec<Entry>) -> Result<bool, String> {
+        fn entries(&self, entries: Vec<Entry>, _: Option<Roster>) -> Result<bool, String> {
             let fits = entries.iter().all(|entry| entry.epoch == 0);
             *self.seq.lock() += entries.len() as u64;
             if fits { Ok(true) } else { Err("another log".into()) }
@@ -224,7 +231,7 @@ mod tests {
     }
 
     fn entries(count: usize, epoch: u64) -> Response {
-        Response::Entries(Entries { entries: vec![Entry { epoch, ..Entry::default() }; count] })
+        Response::Entries(Entries { entries: vec![Entry { epoch, ..Entry::default() }; count], roster: None })
     }
 
     #[test]

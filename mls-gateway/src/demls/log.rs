@@ -7,7 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use concordat_proto::log::v1::{self as pb, CanonicalCursor};
+use concordat_proto::{
+    log::v1::{self as pb, CanonicalCursor},
+    ordering::v1::Roster,
+};
 use group_log::{
     ChainHash, ChainVerifier, GroupId, View,
     fork::{BranchEntry, LogEntry},
@@ -105,7 +108,7 @@ impl GroupSink for Sink {
         CanonicalCursor { seq: inner.seq, chain_hash: inner.chain.clone() }
     }
 
-    fn entries(&self, entries: Vec<pb::Entry>) -> Result<bool, String> {
+    fn entries(&self, entries: Vec<pb::Entry>, _: Option<Roster>) -> Result<bool, String> {
         let mut inner = self.inner.lock();
         let mut is_all = true;
         for entry in entries {
@@ -385,7 +388,7 @@ mod tests {
         let sink =
             Sink { group: GroupId::new("group").unwrap(), inner: Mutex::default(), news: Notify::new() };
         let deliver = |seqs: std::ops::RangeInclusive<u64>| {
-            sink.entries(seqs.map(|seq| pb::Entry { seq, ..Default::default() }).collect()).unwrap()
+            sink.entries(seqs.map(|seq| pb::Entry { seq, ..Default::default() }).collect(), None).unwrap()
         };
         assert!(deliver(1..=3));
         sink.pass(2, Bytes::new());

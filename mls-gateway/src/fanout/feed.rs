@@ -5,15 +5,19 @@ use std::{
     sync::{Arc, Weak, atomic::AtomicUsize},
 };
 
-use concordat_proto::log::v1 as pb;
+use concordat_proto::{log::v1 as pb, ordering::v1::Roster};
 use group_log::{ChainHash, ChainVerifier, CursorError, GroupId, StateId};
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::sync::watch;
 
 use crate::{
     cluster::GroupSink,
     error::GatewayError,
-    limits::{PULL_BYTES_MAX, PULL_ENTRIES_MAX, RING_BYTES_PER_GROUP_MAX, RING_ENTRY_OVERHEAD},
+    limits::{
+        PULL_BYTES_MAX, PULL_ENTRIES_MAX, RING_ATTACHMENT_BYTES_MAX, RING_BYTES_PER_GROUP_MAX,
+        RING_ENTRY_OVERHEAD,
+    },
     metrics,
     wire::{advance_head, payload_bytes, verify},
 };
@@ -54,12 +58,23 @@ struct Inner {
     /// The upstream has said that everything up to some head was delivered.
     live: bool,
     failed: Option<GatewayError>,
+    /// The newest roster that came with a commit. It has no members.
+    roster: Option<Roster>,
 }
 
 struct Kept {
+    /// As subscribers get it.
     entry: Arc<pb::Entry>,
+    /// For validation.
+    attachments: Attachments,
     bytes: usize,
     stamp: u64,
+}
+
+enum Attachments {
+    Kept(Option<Box<pb::Attachments>>),
+    /// A large ratchet tree would displace what subscribers have yet to read.
+    TooLarge,
 }
 
 impl Feed {
@@ -85,6 +100,7 @@ impl Feed {
             verifier,
             live: false,
             failed: None,
+            roster: None,
         };
         Ok(Arc::new_cyclic(|this| Self {
             group_id,
@@ -140,22 +156,46 @@ impl Feed {
         ))
     }
 
+    /// At most `max` entries after the entry `seq`, with their attachments, as far as the ring has them.
+    pub(super) fn whole_entries(&self, seq: u64, max: usize) -> Vec<pb::Entry> {
+        let inner = self.inner.lock();
+        let skip =
+            seq.saturating_add(1).checked_sub(inner.first_in_ring()).filter(|_| inner.failed.is_none());
+        let whole = |kept: &Kept| match &kept.attachments {
+            Attachments::Kept(attachments) => {
+                Some(pb::Entry { attachments: attachments.clone(), ..pb::Entry::clone(&kept.entry) })
+            }
+            Attachments::TooLarge => None,
+        };
+        let skip = skip.and_then(|skip| usize::try_from(skip).ok()).unwrap_or(usize::MAX);
+        inner.ring.iter().skip(skip).take(max).map_while(whole).collect()
+    }
+
+    pub(super) fn roster(&self) -> Option<Roster> {
+        let inner = self.inner.lock();
+        inner.roster.clone().filter(|_| inner.failed.is_none())
+    }
+
     /// Why the group cannot be followed, if it cannot.
     pub(super) fn failure(&self) -> Option<GatewayError> {
         self.inner.lock().failed.clone()
     }
 
     fn take_in(&self, inner: &mut Inner, mut entry: pb::Entry) -> Result<(), String> {
-        entry.attachments = None;
+        let attached = entry.attachments.take();
         if entry.seq <= inner.tip() {
             return Ok(());
         }
         verify(&mut inner.verifier, &entry)?;
         advance_head(&mut inner.head, &entry);
-        let bytes = payload_bytes(&entry) + RING_ENTRY_OVERHEAD;
+        let (attachments, attached_bytes) = match attached.as_deref().map_or(0, Message::encoded_len) {
+            bytes @ ..=RING_ATTACHMENT_BYTES_MAX => (Attachments::Kept(attached), bytes),
+            _ => (Attachments::TooLarge, 0),
+        };
+        let bytes = payload_bytes(&entry) + attached_bytes + RING_ENTRY_OVERHEAD;
         let stamp = self.budget.charge(bytes, inner.ring.is_empty().then_some(&self.this));
         inner.ring_bytes += bytes;
-        inner.ring.push_back(Kept { entry: Arc::new(entry), bytes, stamp });
+        inner.ring.push_back(Kept { entry: Arc::new(entry), attachments, bytes, stamp });
         while inner.ring_bytes > RING_BYTES_PER_GROUP_MAX && self.drop_oldest(inner) {}
         Ok(())
     }
@@ -205,11 +245,16 @@ impl GroupSink for Feed {
         pb::CanonicalCursor::new(inner.tip(), Some(inner.verifier.chain()))
     }
 
-    fn entries(&self, entries: Vec<pb::Entry>) -> Result<bool, String> {
+    fn takes_roster(&self) -> bool {
+        true
+    }
+
+    fn entries(&self, entries: Vec<pb::Entry>, roster: Option<Roster>) -> Result<bool, String> {
         let mut inner = self.inner.lock();
         for entry in entries {
             self.take_in(&mut inner, entry)?;
         }
+        inner.roster = roster.or(inner.roster.take());
         drop(inner);
         self.changed.send_replace(());
         while let Some(victim) = self.budget.victim() {

@@ -49,7 +49,7 @@ fn subscribers_at_different_places_pull_what_they_lack() {
     let log = log(5, 8);
     let feed = feed(&log, 2, &Budget::with_limit(1 << 20));
     assert!(matches!(feed.pull(2, None), Pull::AtTip(None)));
-    assert_eq!(feed.entries(entries(&log, 3, 9)), Ok(true));
+    assert_eq!(feed.entries(entries(&log, 3, 9), None), Ok(true));
     assert!(matches!(feed.pull(1, None), Pull::Behind));
     let Pull::Entries(two) = feed.pull(4, Some(log.entry(4).unwrap().chain)) else {
         panic!("expected entries")
@@ -64,7 +64,7 @@ fn subscribers_at_different_places_pull_what_they_lack() {
 fn a_cursor_from_another_log_is_noticed_wherever_the_log_is_known() {
     let log = log(5, 8);
     let feed = feed(&log, 2, &Budget::with_limit(1 << 20));
-    feed.entries(entries(&log, 3, 9)).unwrap();
+    feed.entries(entries(&log, 3, 9), None).unwrap();
     for seq in 2..=6 {
         assert!(matches!(feed.pull(seq, Some(ChainHash([9; 32]))), Pull::Mismatch(_)), "{seq}");
         assert!(!matches!(feed.pull(seq, Some(log.entry(seq).unwrap().chain)), Pull::Mismatch(_)), "{seq}");
@@ -77,13 +77,13 @@ fn what_does_not_fit_its_hash_is_never_passed_on() {
     let feed = feed(&log, 1, &Budget::with_limit(1 << 20));
     let mut forged = entries(&log, 2, 1);
     forged[0].author = Bytes::from_static(b"mallory");
-    assert!(feed.entries(forged).is_err());
+    assert!(feed.entries(forged, None).is_err());
     assert!(matches!(feed.pull(1, None), Pull::AtTip(_)));
-    assert!(feed.entries(entries(&log, 3, 1)).is_err(), "a gap");
-    assert_eq!(feed.entries(entries(&log, 2, 1)), Ok(true));
+    assert!(feed.entries(entries(&log, 3, 1), None).is_err(), "a gap");
+    assert_eq!(feed.entries(entries(&log, 2, 1), None), Ok(true));
     let mut forged = entries(&log, 3, 1);
     forged[0].epoch += 1;
-    assert!(feed.entries(forged).is_err());
+    assert!(feed.entries(forged, None).is_err());
     feed.failed(GatewayError::Stopping);
     assert!(matches!(feed.pull(1, None), Pull::Failed(_)));
 }
@@ -94,15 +94,15 @@ fn all_rings_together_stay_within_their_budget_and_the_oldest_entries_go_first()
     let budget = Budget::with_limit(3 * one);
     let log = log(8, 100);
     let (old, new) = (feed(&log, 1, &budget), feed(&log, 1, &budget));
-    old.entries(entries(&log, 2, 2)).unwrap();
-    new.entries(entries(&log, 2, 2)).unwrap();
+    old.entries(entries(&log, 2, 2), None).unwrap();
+    new.entries(entries(&log, 2, 2), None).unwrap();
     assert_eq!(budget.bytes(), 3 * one);
     assert!(matches!(old.pull(1, None), Pull::Behind));
     assert!(matches!(old.pull(2, None), Pull::Entries(e) if e.len() == 1));
     assert!(matches!(new.pull(1, None), Pull::Entries(e) if e.len() == 2));
     drop(new);
     assert_eq!(budget.bytes(), one);
-    old.entries(entries(&log, 4, 5)).unwrap();
+    old.entries(entries(&log, 4, 5), None).unwrap();
     assert_eq!(budget.bytes(), 3 * one);
     assert!(matches!(old.pull(5, None), Pull::Entries(e) if e.len() == 3));
     assert!(matches!(old.pull(4, None), Pull::Behind));

@@ -15,7 +15,10 @@ use std::{
     },
 };
 
-use concordat_proto::log::v1::Head;
+use concordat_proto::{
+    log::v1::{Entry, Head},
+    ordering::v1::Roster,
+};
 use group_log::GroupId;
 use parking_lot::Mutex;
 use service_kit::clock::ticker;
@@ -131,6 +134,20 @@ impl Fanout {
     /// Like [`live_position`](Self::live_position), but does not keep the group followed.
     pub(crate) fn peek_position(&self, group_id: &GroupId) -> Option<(u64, u64, u64)> {
         self.feeds.lock().get(group_id)?.feed.live_position()
+    }
+
+    /// At most `max` entries after the entry `seq`, with their attachments, as far as a feed has them.
+    pub(crate) fn recent_entries(&self, group_id: &GroupId, seq: u64, max: usize) -> Vec<Entry> {
+        self.peek(group_id).map(|feed| feed.whole_entries(seq, max)).unwrap_or_default()
+    }
+
+    /// The cluster's roster without its members, as it came with the newest commit of a feed.
+    pub(crate) fn roster(&self, group_id: &GroupId) -> Option<Roster> {
+        self.peek(group_id)?.roster()
+    }
+
+    fn peek(&self, group_id: &GroupId) -> Option<Arc<Feed>> {
+        Some(Arc::clone(&self.feeds.lock().get(group_id)?.feed))
     }
 
     pub(crate) fn followed_groups(&self) -> usize {

@@ -66,6 +66,14 @@ impl Validator {
         Ok(())
     }
 
+    /// Applies what the gateway has received for its subscribers. A group that is followed then needs no read before a submission.
+    pub(super) fn take_in_recent(&self, known: &mut Known, group_id: &GroupId) {
+        if let Some(position) = known.position.as_ref().filter(|position| position.state.is_some()) {
+            let page = (self.recent)(group_id, position.seq);
+            take_in_page(known, &page);
+        }
+    }
+
     /// Applies the next page of the log to a cached state, if `is_behind` holds for its last entry and its epoch. The group's next
     /// handshake then needs no read.
     ///
@@ -80,12 +88,10 @@ impl Validator {
         let Some(after) = slot.try_lock().ok().and_then(|known| last_entry(&known)) else { return };
         let Ok(page) = self.log.entries(group_id, after, CATCH_UP_PAGE, false).await else { return };
         let Ok(mut known) = slot.try_lock() else { return };
-        if last_entry(&known) != Some(after) || page.iter().any(is_void) {
+        if last_entry(&known) != Some(after) {
             return;
         }
-        page.iter().for_each(|entry| take_in(&mut known, entry));
-        // A state that could not follow is rebuilt on its next use.
-        known.position.take_if(|position| position.state.is_none());
+        take_in_page(&mut known, &page);
         self.settle(group_id, &known);
     }
 
@@ -237,6 +243,14 @@ impl Validator {
             end = start;
         }
         Ok(None)
+    }
+}
+
+/// Applies entries, unless one is a void, which [`Validator::catch_up`] deals with. A state that cannot follow is rebuilt on its next use.
+fn take_in_page(known: &mut Known, page: &[pb::Entry]) {
+    if !page.iter().any(is_void) {
+        page.iter().for_each(|entry| take_in(known, entry));
+        known.position.take_if(|position| position.state.is_none());
     }
 }
 

@@ -106,9 +106,13 @@ impl Ticket {
     }
 }
 
+/// Returns the entries after the one with this number that the gateway has in memory, in order and with their attachments.
+pub(crate) type RecentEntries = Box<dyn Fn(&GroupId, u64) -> Vec<pb::Entry> + Send + Sync>;
+
 /// The public states of many groups, bounded, the least recently used forgotten first.
 pub(crate) struct Validator {
     log: Arc<dyn LogReader>,
+    recent: RecentEntries,
     cache: Cache<Known>,
     /// Ratchet trees that were rebuilt, each with the number of its commit's entry, the newest first.
     trees: Cache<VecDeque<(u64, Bytes)>>,
@@ -161,10 +165,11 @@ enum Effort {
 }
 
 impl Validator {
-    /// Reads what it needs to follow the groups from `log`.
-    pub(crate) fn new(log: Arc<dyn LogReader>) -> Self {
+    /// Reads what it needs to follow the groups from `log`, unless `recent` has it.
+    pub(crate) fn new(log: Arc<dyn LogReader>, recent: RecentEntries) -> Self {
         Self {
             log,
+            recent,
             cache: Cache::new(PUBLIC_STATES_MAX, PUBLIC_STATES_BYTES_MAX),
             trees: Cache::new(PUBLIC_STATES_MAX, REBUILT_TREES_BYTES_MAX),
         }
@@ -203,6 +208,7 @@ impl Validator {
     ) -> Result<(Validated, Validation), GatewayError> {
         let MessageIn { group_id, epoch, kind, public, .. } = handshake.message;
         let is_behind = |p: &Position| p.epoch < *epoch || p.seq < handshake.after_void;
+        self.take_in_recent(known, group_id);
         if known.position.as_ref().is_none_or(is_behind) {
             self.catch_up(known, group_id, false).await?;
             // The node that was asked may lag behind the one that accepted the previous commit.

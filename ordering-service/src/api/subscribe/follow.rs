@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use concordat_proto::{
-    log::v1::{CanonicalCursor, Entry, InboxCursor, PendingWelcome, Pruned, Reason, Refused, ShardPosition},
+    log::v1::{
+        CanonicalCursor, Entry, InboxCursor, PendingWelcome, Pruned, Reason, Refused, ShardPosition,
+        content::Content,
+    },
     ordering::v1::{Ended, Entries, FollowGroup, FollowInbox, Welcomes, ended, subscribe_response::Response},
 };
 use group_log::{ChainHash, person::person_of};
@@ -34,6 +37,8 @@ pub(crate) struct Follow {
     page_bytes: usize,
     /// Larger entries are sent without their content.
     max_entry_bytes: Option<usize>,
+    /// A page with a commit comes with the roster, which saves the gateway a read.
+    with_roster: bool,
     /// With an inbox: the person whose account is followed, too.
     person: Option<Bytes>,
     /// The version of that account that was read last; 0 before the first.
@@ -96,6 +101,7 @@ impl Follow {
             confirmed: false,
             page_bytes: given(request.max_page_bytes).unwrap_or(limits::ENTRIES_BYTES),
             max_entry_bytes: given(request.max_entry_bytes),
+            with_roster: request.with_roster,
             person: None,
             account_version: 0,
         })
@@ -114,6 +120,7 @@ impl Follow {
             confirmed: false,
             page_bytes: limits::ENTRIES_BYTES,
             max_entry_bytes: None,
+            with_roster: false,
         })
     }
 
@@ -206,7 +213,11 @@ impl Follow {
             *chain = entries.last().map(|entry| entry.chain_hash.clone()).unwrap_or_default();
             count = entries.len() as u64;
             bytes = entries.iter().map(prost::Message::encoded_len).sum();
-            responses.push(Response::Entries(Entries { entries }));
+            let roster = match entries.iter().rfind(|entry| self.with_roster && is_commit(entry)) {
+                Some(commit) => shard.reader().roster_after(&self.key, commit)?,
+                None => None,
+            };
+            responses.push(Response::Entries(Entries { entries, roster }));
         }
         let more = *seq < head.seq;
         if !more && !*caught_up {
@@ -268,6 +279,10 @@ fn pruned(node: &Node, group_id: &Bytes) -> Result<Page, ApiError> {
         group_info: group_info.map(|info| info.message).unwrap_or_default(),
     };
     Ok(Page { responses: vec![Response::Pruned(pruned)], next: Next::End, entries: 0, bytes: 0 })
+}
+
+fn is_commit(entry: &Entry) -> bool {
+    matches!(entry.content.as_ref().and_then(|of| of.content.as_ref()), Some(Content::Commit(_)))
 }
 
 /// A reader who is ahead of this node may have read from one that is further.

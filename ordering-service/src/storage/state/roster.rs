@@ -365,6 +365,19 @@ impl ShardReader {
         Ok(roster.is_some_and(|roster| is_unchanged(roster, head.epoch)))
     }
 
+    /// The newest roster without its members, unless it is older than `commit`.
+    pub(crate) fn roster_after(
+        &self,
+        group: &[u8],
+        commit: &concordat_proto::log::v1::Entry,
+    ) -> Result<Option<pb::Roster>, StorageError> {
+        self.read(|rows| {
+            let roster = get_as(rows, &RowKey::Roster { group }, |row| Roster::decode(&row))?;
+            let Some(roster) = roster.filter(|roster| roster.seq >= commit.seq) else { return Ok(None) };
+            for_wire(rows, group, roster, &Default::default(), &pb::RosterQuery::default())
+        })
+    }
+
     /// The roster of `head`, which was read before, or a newer one. Nothing if the members changed during every attempt to read them.
     pub(crate) fn roster(
         &self,

@@ -28,6 +28,7 @@ mod people;
 mod regions;
 mod reinvitations;
 mod returning_members;
+mod round_trips;
 mod running;
 mod slow_commits;
 mod splits;

@@ -289,7 +289,10 @@ impl Ordering for FakeNode {
                     let mut responses = Vec::new();
                     if let Some(last) = entries.last() {
                         *seq = last.seq;
-                        responses.push(subscribe_response::Response::Entries(pb::Entries { entries }));
+                        responses.push(subscribe_response::Response::Entries(pb::Entries {
+                            entries,
+                            roster: None,
+                        }));
                     }
                     if !*caught_up {
                         *caught_up = true;

@@ -48,6 +48,14 @@ impl Service {
         }
     }
 
+    /// Everything between a gateway and the node takes so long, each way.
+    pub(crate) fn delay_uplinks(&self, delay: Duration) {
+        for site in 0..SITES {
+            self.world.wire().set_way(gateway(site), NODE as Party, Some(Way { delay, ..LOCAL }));
+            self.world.wire().set_way(NODE as Party, gateway(site), Some(Way { delay, ..LOCAL }));
+        }
+    }
+
     /// All links work again. Returns when gateways have reported their branches.
     pub(crate) async fn heal(&self) {
         self.world.wire().mend_all();
