@@ -196,7 +196,8 @@ impl DemlsGroup {
         Ok(self.next(mls, values, Some(next_keys)))
     }
 
-    /// Processes a message of this state. A message that names another state is rejected before decryption.
+    /// Processes a message of this state. A message that names another state is rejected before decryption,
+    /// unless its sender is external: that one can only copy the name from a GroupInfo, which may be wrong.
     pub fn process<B: Backend>(
         &mut self,
         backend: &B,
@@ -204,7 +205,7 @@ impl DemlsGroup {
     ) -> Result<Processed, DemlsError> {
         self.ready()?;
         let keys = self.state.keys.as_ref().ok_or(DemlsError::Removed)?;
-        if *message.epoch() != keys.epoch {
+        if *message.epoch() != keys.epoch && !message.message().is_external() {
             return Err(DemlsError::WrongEpoch {
                 expected: keys.epoch.clone(),
                 got: message.epoch().clone(),

@@ -128,6 +128,15 @@ fn external_joiners_get_in_and_commit() {
     }
 }
 
+#[test]
+fn an_external_commit_that_has_copied_a_wrong_name_of_its_state_is_processed() {
+    let policy = PURE_PLAINTEXT_WIRE_FORMAT_POLICY;
+    let (alice, _, mut a, _) = pair(policy);
+    let mut join = external_join(&alice, &mut a, &Client::new("carol"), policy);
+    *join.message.last_mut().unwrap() ^= 1;
+    assert!(agree(&[&alice.follow(a, &join.message).next, &join.next]));
+}
+
 fn external_join(
     member: &Client,
     group: &mut DemlsGroup,
