@@ -18,7 +18,12 @@ export async function credentials(id: string | Uint8Array, token: Token | undefi
 
 /** Connect gives a response that is not gRPC the message `HTTP 404`, and takes that one for a gateway that lacks the call. */
 function explainProxy(error: unknown): never {
-  if (!(error instanceof ConnectError && /^(HTTP \d+$|unsupported content type)/.test(error.rawMessage))) throw error
+  if (!(error instanceof ConnectError)) throw error
+  // Envoy without a route answers exactly like an older gateway.
+  if (error.code === Code.Unimplemented && !error.rawMessage) {
+    throw new ConnectError("the gateway does not support this call, or a proxy has no route to it: upgrade the gateway, or check the route", error.code, error.metadata)
+  }
+  if (!/^(HTTP \d+$|unsupported content type)/.test(error.rawMessage)) throw error
   const code = error.code === Code.Unauthenticated || error.code === Code.PermissionDenied ? error.code : Code.Unavailable
   throw new ConnectError(`a proxy has answered with ${error.rawMessage}, so check its route to the gateway`, code, error.metadata)
 }

@@ -130,15 +130,14 @@ impl Service<Request<Body>> for Channel {
     }
 }
 
-/// Refuses what a web server answers. What proxies say of a server behind them is left as it is.
+/// Refuses a response that tonic would decode, or would take for that of a server that lacks the call.
 fn of_grpc(response: Response<Body>) -> Result<Response<Body>, Status> {
     let kind = response.headers().get(CONTENT_TYPE).map_or(&b""[..], |kind| kind.as_bytes());
     match response.status() {
-        StatusCode::OK | StatusCode::NOT_FOUND if !kind.starts_with(b"application/grpc") => {
-            Err(Status::unimplemented(
-                "the address belongs to a web server, not to Concordat: check the address and the port",
-            ))
-        }
+        StatusCode::OK if kind.starts_with(b"application/grpc") => Ok(response),
+        status @ (StatusCode::OK | StatusCode::NOT_FOUND) => Err(Status::unavailable(format!(
+            "a web server or a proxy has answered HTTP {status}, so check the port and the proxy's route"
+        ))),
         _ => Ok(response),
     }
 }
@@ -161,4 +160,19 @@ fn is_unprocessed(error: &(dyn Error + 'static)) -> bool {
         source = error.source();
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_or_a_404_says_nothing_about_the_server_behind_it() {
+        for (status, kind) in [(200, "text/html"), (404, "text/html"), (404, "application/grpc")] {
+            let response = Response::builder().status(status).header(CONTENT_TYPE, kind).body(Body::empty());
+            let error = of_grpc(response.unwrap()).unwrap_err();
+            assert_eq!(error.code(), tonic::Code::Unavailable);
+            assert!(error.message().contains(&format!("HTTP {status}")), "{error}");
+        }
+    }
 }

@@ -100,9 +100,10 @@ impl From<CallError> for Error {
             (None, Code::Unimplemented) => ErrorReason::UnknownCommand,
             (None, _) => ErrorReason::Unavailable,
         };
+        let has_answered = error.store_cause().is_some();
         let (is_temporary, CallError { message, facts, retry_after, .. }) = (error.is_temporary(), error);
         let message = match reason {
-            ErrorReason::Unavailable => {
+            ErrorReason::Unavailable if !has_answered => {
                 format!("the gateway cannot be reached: {message}; check its address and the network")
             }
             _ => message,

@@ -21,7 +21,7 @@ use std::{fs::File, io::Read, path::Path, time::Duration};
 
 use anyhow::Context;
 use mls_client::{
-    Error, Store,
+    Error, Identity, Store,
     app::GroupKind,
     cipher_suites,
     limits::STATE_FILE_WAIT,
@@ -117,7 +117,13 @@ fn open(state: &Path, key: Option<&[u8; 32]>, args: &Args) -> Result<Store, Erro
         None => Opening::plain(state, Duration::ZERO)?,
     };
     let mut store = opening.finish(screen::task_bar())?;
-    if let Some(id) = new {
+    let id = match new {
+        None if args.cipher_suite.is_some() => {
+            Identity::load(&store)?.map(|identity| identity.client_id().clone())
+        }
+        new => new,
+    };
+    if let Some(id) = id {
         cipher_suites::load_or_create(&mut store, id, args.cipher_suite.as_deref())?;
     }
     Ok(store)

@@ -141,7 +141,7 @@ impl CallError {
     fn describe(&self) -> String {
         match self.reason {
             Some(reason) => format!("{} ({})", self.message, short(reason)),
-            None if self.code == Code::Unavailable => {
+            None if self.code == Code::Unavailable && self.store_cause().is_none() => {
                 format!(
                     "the gateway cannot be reached: {}; check that it is running and that --gateway is correct",
                     self.message
@@ -164,7 +164,13 @@ impl From<Status> for CallError {
         CallError {
             reason: facts.reason.and_then(|name| Reason::from_str_name(&format!("REASON_{name}"))),
             code: status.code(),
-            message: status.message().to_owned(),
+            message: match (status.code(), status.message()) {
+                // Envoy without a route answers exactly like an older gateway.
+                (Code::Unimplemented, "") => {
+                    "the gateway does not support this call, or a proxy has no route to it: upgrade the gateway, or check the route".into()
+                }
+                (_, message) => message.into(),
+            },
             facts: facts.metadata,
             retry_after: facts.retry_after,
         }

@@ -9,12 +9,16 @@ use crate::{DEADLINE, service::Service};
 
 const KINDS: [GroupKind; 3] = [GroupKind::Mls, GroupKind::Demls, GroupKind::Dimls];
 
-async fn connect(service: &Service, name: &str, suite: Option<&str>) -> Result<App, Error> {
+fn options(service: &Service, name: &str, suite: Option<&str>) -> Connect {
     let mut options =
         Connect::new(name.split('/').next().unwrap(), service.folder.join(name.replace('/', "-")));
     options.device = name.split_once('/').map(|(_, device)| device.into());
     (options.gateway, options.cipher_suite) = (service.url(), suite.map(Into::into));
-    Ok(App::connect(options).await?.0)
+    options
+}
+
+async fn connect(service: &Service, name: &str, suite: Option<&str>) -> Result<App, Error> {
+    Ok(App::connect(options(service, name, suite)).await?.0)
 }
 
 async fn create(app: &App, kind: GroupKind, member: &str) -> Result<Group, Error> {
@@ -63,7 +67,7 @@ async fn members_talk_and_rotate_keys_in_every_suite_and_kind_of_group() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_device_joins_its_owners_p384_groups_by_itself() {
+async fn a_new_device_joins_its_owners_p384_groups_by_itself_or_is_told_of_its_other_suite() {
     let service = Service::start().await;
     let ann = connect(&service, "ann", Some("p384")).await.unwrap();
     let bob = connect(&service, "bob/phone", Some("p384")).await.unwrap();
@@ -79,7 +83,16 @@ async fn a_new_device_joins_its_owners_p384_groups_by_itself() {
         let post = laptop.group(&group.id().to_string()).unwrap().post("from the laptop").await.unwrap();
         reads(&ann, &group, &post).await;
     }
-    tokio::join!(ann.stop(), bob.stop(), laptop.stop());
+
+    let (tablet, mut events) = App::connect(options(&service, "bob/tablet", None)).await.unwrap();
+    assert!(tablet.join_own_groups().await.unwrap().is_empty());
+    let told = async {
+        while !format!("{:?}", events.next().await.unwrap())
+            .contains("suite p384, and this device has x25519")
+        {}
+    };
+    timeout(DEADLINE, told).await.unwrap();
+    tokio::join!(ann.stop(), bob.stop(), laptop.stop(), tablet.stop());
     service.stop().await;
 }
 

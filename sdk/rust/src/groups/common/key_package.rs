@@ -22,9 +22,10 @@ pub(crate) fn read_key_package(crypto: &impl OpenMlsCrypto, invitee: &Invitee) -
     let key_package = key_package.validate(crypto, ProtocolVersion::Mls10).map_err(|e| bad(&e))?;
     let credential = key_package.leaf_node().credential();
     if credential.credential_type() != CredentialType::Basic {
-        return Err(bad(
-            &"its credential is X.509 or of another type, and this library adds only basic ones",
-        ));
+        return Err(Error::Invalid(format!(
+            "this library adds only basic credentials, and not the X.509 or other one of {}",
+            crate::text::name(&invitee.client_id.0)
+        )));
     }
     if client_id_of(credential) != invitee.client_id.0 {
         return Err(Error::ForeignKeyPackage);

@@ -9,6 +9,7 @@ use group_log::{
 };
 use openmls::prelude::MlsGroup;
 use openmls_rust_crypto::RustCrypto;
+use public_group::Suite;
 use rusqlite::Connection;
 
 use super::{Base, Work};
@@ -70,6 +71,13 @@ impl<'a> Work<'a> {
             && groups::read_record(db, &external.group)?
                 .is_some_and(|of| of.has_yet_to_enter_log() && !of.has_unverified_leaves());
         let published = external.read()?;
+        let [theirs, ours] =
+            [published.group_info.ciphersuite(), me.ciphersuite()].map(|suite| Suite::describe(suite.into()));
+        if theirs != ours {
+            return Err(Error::Invalid(format!(
+                "the group has the cipher suite {theirs}, and this device has {ours}; set up a device with {theirs}, and keep the old one until it has joined"
+            )));
+        }
         let vouches = |known: &Resync| known.members.vouches_for(&**crypto, &published);
         if reason != ExternalJoinReason::Unvouched
             && let Some(known) = known.as_mut().filter(|known| !vouches(known))
