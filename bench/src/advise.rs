@@ -3,6 +3,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context, bail, ensure};
@@ -11,7 +12,9 @@ use serde::Deserialize;
 
 use crate::{
     args,
-    topology::{ANY, MESSAGES, OVERLAP_HIGH, Row, Topology, UPDATES, floor_of, overlap},
+    topology::{
+        ANY, MESSAGES, OVERLAP_HIGH, Row, Topology, UPDATES, delivery_floor_of, floor_of, overlap, turn_of,
+    },
 };
 
 /// Turns serve up to this share of what can be ordered one after another; beyond it waits grow without end.
@@ -20,7 +23,7 @@ const TURNS_FULL: f64 = 0.7;
 /// `bench advise`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// A preset or a TOML file.
+    /// A preset, a TOML file, or a CSV file with a matrix of round trips.
     #[arg(long, value_name = "PRESET|FILE")]
     topology: String,
     /// Members of a group.
@@ -90,10 +93,19 @@ fn nearest<'a>(rows: &'a [Row], design: &str, floor_ms: f64, group_size: usize) 
     of_design.min_by(|a, b| distance(a).total_cmp(&distance(b)))
 }
 
+fn ms(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
+
+/// What a measurement took beyond its floor, in milliseconds. Only that carries over to another network.
+fn overhead(floor_ms: f64, to_floor: f64) -> f64 {
+    floor_ms * (to_floor - 1.0).max(0.0)
+}
+
 /// What is expected of one way of ordering.
 struct Expected {
     design: &'static str,
-    /// Median time to order a commit, in milliseconds.
+    /// Typical time to order a commit, in milliseconds.
     p50: f64,
     /// The share of commits that would meet another one under way.
     overlap: f64,
@@ -141,19 +153,24 @@ fn expect(
         return None;
     };
     if design == "turns" {
-        let turn = row.turn_ms.unwrap_or_default();
-        let round = turn * options.group_size as f64 / 1e3;
+        let turn = ms(turn_of(topology, Duration::ZERO));
+        let round = turn * options.group_size as f64;
+        let share = row.ordering_p50_ms / (row.turn_ms.unwrap_or(turn) * row.group_size as f64);
+        let p50 = (share * round).max(floor);
         lines.push(format!(
-            "turns: {:.0} ms at the median to order a commit, most of it the wait for a turn of {turn:.0} ms at most (measured on `{}` with groups of \
-             {}); a round of {} members takes up to {round:.1} s while nobody else commits, and no commit is superseded",
-            row.ordering_p50_ms, row.topology, row.group_size, options.group_size
+            "turns: about {p50:.0} ms to order a commit, most of it the wait for a turn of {turn:.0} ms at most (measured on `{}` with groups of \
+             {}: {share:.2} of a round); a round of {} members takes up to {:.1} s while nobody else commits, and no commit is superseded",
+            row.topology,
+            row.group_size,
+            options.group_size,
+            round / 1e3
         ));
-        return Some(Expected { design, p50: row.ordering_p50_ms, overlap: 0.0 });
+        return Some(Expected { design, p50, overlap: 0.0 });
     }
-    let p50 = row.ordering_p50_ms + (floor - row.floor_ms).max(-row.ordering_p50_ms / 2.0);
+    let p50 = floor + overhead(row.floor_ms, row.ordering_p50_to_floor);
     let overlap = overlap(options.update_rate, p50);
     lines.push(format!(
-        "{design}: about {p50:.0} ms to order a commit at the median (network {floor:.1} ms; measured on `{}` with groups of {}: {:.1} ms, \
+        "{design}: about {p50:.0} ms to order a commit (network {floor:.1} ms; measured on `{}` with groups of {}: {:.1} ms, \
          {:.2} times the floor), {:.0} % of commits at {}/s would meet another one",
         row.topology,
         row.group_size,
@@ -281,27 +298,21 @@ pub(super) struct Unordered<'a> {
     update: Option<(&'a Row, f64)>,
     /// Messages over the links, and what the median comes to here, in milliseconds.
     message: Option<(&'a Row, f64)>,
-    /// MLS on the same topology in the size that is nearest.
-    mls: Option<&'a Row>,
+    /// What the delivery of an MLS commit comes to here, in milliseconds.
+    mls: Option<f64>,
 }
 
 impl<'a> Unordered<'a> {
     pub(super) fn of(rows: &'a [Row], topology: &Topology, group_size: usize) -> Option<Self> {
         let cost = nearest_size(rows, UPDATES, group_size)?;
-        let floor = topology.longest_way().as_secs_f64() * 1e3;
+        let floor = ms(topology.mean(|site| topology.longest_way(site, group_size, 0)));
         let over_links = |design: &str| {
             let row = nearest_delivery(rows, design, &topology.name, floor, group_size)?;
-            let p50 = row.delivery_p50_ms;
-            let measured_at = row.delivery_floor_ms.unwrap_or_default();
-            // On another topology the network takes another time, and everything else the same.
-            let moved = if row.topology == topology.name { 0.0 } else { floor - measured_at };
-            Some((row, p50 + moved.max(-p50 / 2.0)))
+            Some((row, floor + overhead(row.delivery_floor_ms?, row.delivery_p50_to_floor?)))
         };
         let update = over_links(UPDATES);
-        let beside = |row: &&Row| {
-            update.is_some_and(|(update, _)| row.topology == update.topology) && row.design == "consensus"
-        };
-        let mls = rows.iter().filter(beside).min_by_key(|row| row.group_size.abs_diff(group_size));
+        let mls = nearest(rows, "consensus", ms(floor_of(topology, true)).max(0.1), group_size)
+            .map(|row| ms(delivery_floor_of(topology)) + overhead(row.floor_ms, row.ordering_p50_to_floor));
         let commit = nearest_size(rows, "mls", cost.group_size);
         Some(Self { cost, commit, update, message: over_links(MESSAGES), mls })
     }
@@ -314,7 +325,7 @@ impl<'a> Unordered<'a> {
 
     /// Whether an update is at the last member before a commit of MLS is at the last site.
     pub(super) fn is_sooner(&self) -> Option<bool> {
-        Some(self.update?.0.delivery_p50_ms < self.mls?.delivery_p50_ms)
+        Some(self.update?.1 < self.mls?)
     }
 
     pub(super) fn line(&self, options: &Options) -> String {
@@ -338,10 +349,10 @@ impl<'a> Unordered<'a> {
         let (row, p50) = self.update?;
         let message = self.message.map_or(String::new(), |(_, p50)| format!(", a message after {p50:.0} ms"));
         let mls = self.mls.map_or(String::new(), |mls| {
-            format!("; a commit of MLS was at the last site there after {:.1} ms", mls.delivery_p50_ms)
+            format!("; a commit of MLS is at the last site after about {mls:.0} ms")
         });
         Some(format!(
-            "dimls: an update is at the last member after about {p50:.0} ms at the median{message} (measured on `{}` with groups of {}: {:.1} ms, {:.2} \
+            "dimls: an update is at the last member after about {p50:.0} ms{message} (measured on `{}` with groups of {}: {:.1} ms, {:.2} \
              times its floor){mls}",
             row.topology,
             row.group_size,
@@ -353,7 +364,7 @@ impl<'a> Unordered<'a> {
     /// How it compares with MLS, as an aside.
     pub(super) fn aside(&self) -> Option<String> {
         let sooner = if self.is_sooner()? { "sooner" } else { "later" };
-        let (update, mls) = (self.update?.0.delivery_p50_ms, self.mls?.delivery_p50_ms);
+        let (update, mls) = (self.update?.1, self.mls?);
         Some(format!(
             "; dimls never stops and delivers {sooner} ({update:.0} ms, mls {mls:.0} ms), at {:.1} times the bytes",
             self.times_the_bytes()?
@@ -440,6 +451,23 @@ mod tests {
         assert!(text.contains("demls: a commit takes"), "{text}");
         let demls = rows.iter().find(|row| row.design == "demls" && row.topology == "continent").unwrap();
         assert!(text.contains(&format!("({} commits there", demls.cut_home_commits.unwrap())), "{text}");
+    }
+
+    #[test]
+    fn a_run_on_a_wide_network_predicts_short_times_for_a_narrow_one() {
+        let rows = Vec::from_iter(
+            recorded().into_iter().filter(|row| [ANY, "continent"].contains(&&row.topology[..])),
+        );
+        let text = ask_of(&rows, "metro", 16, 10.0, false);
+        let estimate = |prefix: &str| -> f64 {
+            text.split_once(prefix).unwrap().1.split(' ').next().unwrap().parse().unwrap()
+        };
+        for prefix in
+            ["consensus: about ", "lead: about ", "at the last site after about ", "last member after about "]
+        {
+            assert!(estimate(prefix) < 30.0, "{text}");
+        }
+        assert!(estimate("turns: about ") < 1000.0, "{text}");
     }
 
     #[test]

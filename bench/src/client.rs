@@ -50,7 +50,7 @@ pub(crate) struct Downloaded {
 /// What became of a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// It is in the log.
+    /// It is in the log, or on a branch.
     Accepted,
     /// Another one is.
     Superseded,
@@ -103,7 +103,8 @@ impl Client {
 
     /// Creates the group of a chain, up to its first commit or message that is measured.
     pub(crate) async fn create(&self, chain: &Chain) -> anyhow::Result<()> {
-        self.create_from(&chain.id, &chain.group_info, &chain.opening).await
+        self.create_as(&chain.id, &chain.group_info, chain.kind).await?;
+        self.commit_all(&chain.id, &chain.opening).await
     }
 
     /// Creates a group, and submits its first commits.
@@ -114,6 +115,10 @@ impl Client {
         commits: &[Made],
     ) -> anyhow::Result<()> {
         self.create_as(id, group_info, GroupKind::Mls).await?;
+        self.commit_all(id, commits).await
+    }
+
+    async fn commit_all(&self, id: &str, commits: &[Made]) -> anyhow::Result<()> {
         for made in commits {
             self.commit_alone(id, made, SETUP_ATTEMPT, SETUP_TIMEOUT).await?;
         }
@@ -196,7 +201,10 @@ impl Client {
             request.set_timeout(attempt);
             match self.wire.clone().submit(request).await {
                 Ok(response) => match response.into_inner().outcome {
-                    Some(submit_response::Outcome::Accepted(_)) => return Ok(Some(Answer::Accepted)),
+                    Some(
+                        submit_response::Outcome::Accepted(_)
+                        | submit_response::Outcome::AcceptedProvisional(_),
+                    ) => return Ok(Some(Answer::Accepted)),
                     Some(submit_response::Outcome::Superseded(_)) => return Ok(Some(Answer::Superseded)),
                     other => anyhow::bail!("a commit was answered with {other:?}"),
                 },
@@ -313,7 +321,7 @@ pub(crate) struct Arrivals {
 }
 
 impl Arrivals {
-    fn note(&self, group: &str, epoch: u64, site: &str, at: Instant) {
+    pub(crate) fn note(&self, group: &str, epoch: u64, site: &str, at: Instant) {
         self.seen.lock().entry((group.to_owned(), epoch)).or_default().entry(site.to_owned()).or_insert(at);
     }
 

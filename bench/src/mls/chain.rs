@@ -3,14 +3,14 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use concordat_proto::gateway::v1::SubmitRequest;
+use concordat_proto::{gateway::v1::SubmitRequest, log::v1::GroupKind};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::task::spawn_blocking;
 
-use super::{Group, Made, Path};
+use super::{Filled, Group, Kind, Made, Path};
 use crate::{machine::processors, progress::Progress};
 
 /// Who makes the commits of a chain.
@@ -35,6 +35,8 @@ pub(crate) struct Wanted {
     pub(crate) message_bytes: usize,
     /// The founder is the group's admin.
     pub(crate) has_roles: bool,
+    /// A [`Filled`] group of this kind instead, in which the founder commits.
+    pub(crate) filled: Option<Kind>,
 }
 
 impl Wanted {
@@ -50,7 +52,10 @@ pub(crate) struct Chain {
     pub(crate) id: String,
     /// The bytes of `id`, unless a gateway chose the group id.
     pub(crate) group_id: Bytes,
+    pub(crate) kind: GroupKind,
     pub(crate) group_info: Bytes,
+    /// The epoch of `group_info`.
+    first_epoch: u64,
     /// The commits that bring the group together ([`Group::found`]). They are not measured.
     pub(crate) opening: Vec<Made>,
     /// Application messages of the founder, in the epoch after the opening.
@@ -61,6 +66,9 @@ pub(crate) struct Chain {
 
 impl Chain {
     fn build(id: String, group_id: Bytes, wanted: Wanted, path: Path, number: usize) -> anyhow::Result<Self> {
+        if let Some(kind) = wanted.filled {
+            return Self::filled(id, kind, wanted);
+        }
         let mut group = Group::found_as(&id, &group_id, wanted.members, path, wanted.has_roles)?;
         let (opened, body) = (group.commits.len(), vec![7; wanted.message_bytes]);
         let messages = (0..wanted.messages).map(|_| group.message(&body)).collect::<anyhow::Result<_>>()?;
@@ -75,12 +83,38 @@ impl Chain {
             group.accept(made)?;
         }
         let commits = group.commits.split_off(opened);
-        Ok(Self { id, group_id, group_info: group.group_info, opening: group.commits, messages, commits })
+        let (group_info, opening) = (group.group_info, group.commits);
+        Ok(Self {
+            id,
+            group_id,
+            kind: GroupKind::Mls,
+            group_info,
+            first_epoch: 0,
+            opening,
+            messages,
+            commits,
+        })
+    }
+
+    fn filled(id: String, kind: Kind, wanted: Wanted) -> anyhow::Result<Self> {
+        let mut group = Filled::new(&id, kind, wanted.members)?;
+        let opening = vec![group.update(0)?];
+        let commits = (0..wanted.commits).map(|_| group.update(0)).collect::<anyhow::Result<_>>()?;
+        Ok(Self {
+            group_id: id.clone().into(),
+            id,
+            kind: kind.on_wire(),
+            group_info: group.group_info,
+            first_epoch: wanted.members as u64,
+            opening,
+            messages: Vec::new(),
+            commits,
+        })
     }
 
     /// The epoch that `commits[nth]` ends.
     pub(crate) fn epoch(&self, nth: usize) -> u64 {
-        (self.opening.len() + nth) as u64
+        self.first_epoch + (self.opening.len() + nth) as u64
     }
 
     /// Mean length of the key updates.

@@ -3,6 +3,7 @@
 use std::{
     path::Path,
     sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
 };
 
 use anyhow::{Context, bail, ensure};
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use tonic::transport::{Channel, Endpoint};
 
 use super::{
-    Append, Setup, Slot,
+    Append, Setup, Sites, Slot,
     listeners::{Listeners, Positions},
 };
 use crate::{
@@ -27,10 +28,14 @@ mod pb {
 }
 
 use pb::{
-    Compare, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest, WatchCreateRequest,
-    WatchRequest, WatchResponse, compare, kv_client::KvClient, maintenance_client::MaintenanceClient,
-    request_op::Request, response_op::Response, watch_client::WatchClient,
+    Compare, MoveLeaderRequest, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse, compare, kv_client::KvClient,
+    maintenance_client::MaintenanceClient, request_op::Request, response_op::Response,
+    watch_client::WatchClient,
 };
+
+/// etcd's default.
+const HEARTBEAT: Duration = Duration::from_millis(100);
 
 /// A running cluster of three.
 pub(crate) struct Etcd {
@@ -53,7 +58,7 @@ impl Etcd {
         std::fs::create_dir_all(&setup.data)?;
         let mut nodes = Vec::new();
         for (n, (client, peer)) in urls.iter().enumerate() {
-            nodes.push(start_node(binary, &setup.data, n, client, peer, &members)?);
+            nodes.push(start_node(binary, &setup.data, n, [client, peer, peer], &members, HEARTBEAT)?);
         }
         let leader = Endpoint::from_shared(find_leader(&urls, &nodes).await?)?;
         Ok(Self { nodes, leader, next_key: AtomicU64::new(0) })
@@ -79,8 +84,67 @@ impl Etcd {
     }
 }
 
+/// Starts a member at each site, with the timeouts of etcd's tuning guide, and lets the first one lead. Returns their addresses, too.
+pub(super) async fn start_at(
+    binary: &Path,
+    data: &Path,
+    sites: &Sites<'_>,
+) -> anyhow::Result<(Vec<Process>, Vec<String>)> {
+    let mut ports = Ports::new();
+    let mut ends = Vec::new();
+    for _ in sites.voters {
+        ends.push([ports.take()?, ports.take()?, ports.take()?]);
+    }
+    let members = Vec::from_iter(
+        ends.iter().enumerate().map(|(n, [.., advertised])| format!("n{n}=http://{advertised}")),
+    );
+    let (mut nodes, mut urls) = (Vec::new(), Vec::new());
+    for (n, [_, peer, advertised]) in ends.iter().enumerate() {
+        // A member has one address for all others, so only a header shows which link a connection takes.
+        let others = sites.voters.iter().zip(&ends).filter(|(site, _)| **site != sites.voters[n]);
+        let callers = others
+            .map(|(site, [.., advertised])| (site.as_str(), format!("X-Peerurls: http://{advertised}\r\n")));
+        sites.links.open_shared(
+            *advertised,
+            &Vec::from_iter(callers),
+            &sites.voters[n],
+            &peer.to_string(),
+        )?;
+        let [client, peer, advertised] = ends[n].map(|address| format!("http://{address}"));
+        let heartbeat = sites.round_trip.max(HEARTBEAT);
+        nodes.push(start_node(
+            binary,
+            data,
+            n,
+            [&client, &peer, &advertised],
+            &members.join(","),
+            heartbeat,
+        )?);
+        urls.push((client, peer));
+    }
+    let leader = find_leader(&urls, &nodes).await?;
+    let first = MaintenanceClient::connect(urls[0].0.clone()).await?.status(StatusRequest {}).await?;
+    let target_id = first.into_inner().header.context("an answer of etcd without a header")?.member_id;
+    MaintenanceClient::connect(leader).await?.move_leader(MoveLeaderRequest { target_id }).await?;
+    Ok((nodes, ends.iter().map(|[client, ..]| client.to_string()).collect()))
+}
+
+/// Puts a key whose modification revision is `revision`, and returns the new one.
+pub(super) async fn append_after(
+    channel: &Channel,
+    key: &str,
+    revision: u64,
+    payload: &Bytes,
+) -> anyhow::Result<u64> {
+    let (client, key) = (KvClient::new(channel.clone()), Bytes::from(key.to_owned()));
+    let mut slot =
+        EtcdSlot { client, key, revision: revision.cast_signed(), listeners: Listeners::default() };
+    ensure!(slot.append(payload).await? == Append::Done, "etcd refused a transaction without a rival");
+    Ok(slot.revision.cast_unsigned())
+}
+
 /// Watches a key on a stream of its own, and returns when the watch is active.
-async fn watch(channel: &Channel, key: &Bytes) -> anyhow::Result<Positions> {
+pub(super) async fn watch(channel: &Channel, key: &Bytes) -> anyhow::Result<Positions> {
     let request = WatchRequest { create_request: Some(WatchCreateRequest { key: key.clone() }) };
     let requests = stream::iter([request]).chain(stream::pending());
     let mut responses = WatchClient::new(channel.clone()).watch(requests).await?.into_inner();
@@ -97,9 +161,9 @@ fn start_node(
     binary: &Path,
     data: &Path,
     n: usize,
-    client: &str,
-    peer: &str,
+    [client, peer, advertised]: [&str; 3],
     members: &str,
+    heartbeat: Duration,
 ) -> anyhow::Result<Process> {
     let dir = data.join(format!("etcd-{n}"));
     let args = [
@@ -108,7 +172,9 @@ fn start_node(
         ("--listen-client-urls", client.to_owned()),
         ("--advertise-client-urls", client.to_owned()),
         ("--listen-peer-urls", peer.to_owned()),
-        ("--initial-advertise-peer-urls", peer.to_owned()),
+        ("--initial-advertise-peer-urls", advertised.to_owned()),
+        ("--heartbeat-interval", heartbeat.as_millis().to_string()),
+        ("--election-timeout", (10 * heartbeat.as_millis()).to_string()),
         ("--initial-cluster", members.to_owned()),
         ("--initial-cluster-state", "new".to_owned()),
         // The default of 2 GiB would stop a long run.

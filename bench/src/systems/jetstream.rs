@@ -9,7 +9,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use async_nats::{
     HeaderMap, header,
     jetstream::{
@@ -25,7 +25,7 @@ use testbed::Ports;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Append, Setup, Slot,
+    Append, Setup, Sites, Slot,
     listeners::{Listeners, Positions},
 };
 use crate::{
@@ -53,9 +53,10 @@ impl JetStream {
             addresses.push((ports.take()?.to_string(), ports.take()?.to_string()));
         }
         fs::create_dir_all(&setup.data)?;
+        let routes = Vec::from_iter(addresses.iter().map(|(_, route)| route.clone()));
         let mut nodes = Vec::new();
-        for n in 0..addresses.len() {
-            nodes.push(start_node(binary, &setup.data, n, &addresses, synced)?);
+        for (n, (client, cluster)) in addresses.iter().enumerate() {
+            nodes.push(start_node(binary, &setup.data, n, [client, cluster, cluster], &routes, synced)?);
         }
         let clients: HashMap<_, _> =
             addresses.into_iter().enumerate().map(|(n, (client, _))| (format!("n{n}"), client)).collect();
@@ -93,6 +94,57 @@ impl JetStream {
     }
 }
 
+/// Starts a server with synced writes at each site, and lets the first one lead the stream. Returns their addresses, too.
+pub(super) async fn start_at(
+    binary: &Path,
+    data: &Path,
+    sites: &Sites<'_>,
+) -> anyhow::Result<(Vec<Process>, Vec<String>)> {
+    let mut ports = Ports::new();
+    let mut ends = Vec::new();
+    for _ in sites.voters {
+        ends.push([ports.take()?.to_string(), ports.take()?.to_string()]);
+    }
+    // Servers also dial the addresses that they hear of, which would bypass the links. Nothing listens at this one.
+    let (advertised, mut nodes) = (ports.take()?.to_string(), Vec::new());
+    for (n, (from, [client, cluster])) in sites.voters.iter().zip(&ends).enumerate() {
+        let others = sites.voters.iter().zip(&ends).filter(|(to, _)| *to != from);
+        let routes: Result<Vec<_>, _> =
+            others.map(|(to, [_, route])| sites.links.open(from, to, route)).collect();
+        nodes.push(start_node(binary, data, n, [client, cluster, &advertised], &routes?, true)?);
+    }
+    let addresses = Vec::from_iter(ends.into_iter().map(|[client, _]| client));
+    let clients =
+        HashMap::from_iter(addresses.iter().enumerate().map(|(n, client)| (format!("n{n}"), client.clone())));
+    let (first, deadline) = (async_nats::connect(&addresses[0]).await?, Instant::now() + START_DEADLINE);
+    while create_stream(&clients, &nodes).await? != addresses[0] {
+        ensure!(
+            Instant::now() < deadline,
+            "the first server does not lead the stream after {START_DEADLINE:?}"
+        );
+        let preference = Bytes::from_static(br#"{"placement":{"preferred":"n0"}}"#);
+        // Fails during an election, and the loop then asks again.
+        let _ = first.request(format!("$JS.API.STREAM.LEADER.STEPDOWN.{STREAM}"), preference).await;
+        sleep(POLL_INTERVAL + 4 * sites.round_trip).await;
+    }
+    Ok((nodes, addresses))
+}
+
+/// Publishes on a subject whose last sequence is `sequence`, and returns the new one.
+pub(super) async fn append_after(
+    context: &Context,
+    name: &str,
+    sequence: u64,
+    payload: &Bytes,
+) -> anyhow::Result<u64> {
+    let (context, subject) = (context.clone(), format!("{STREAM}.{name}"));
+    let mut slot = JetStreamSlot { context, subject, sequence, refused: 0, listeners: Listeners::default() };
+    while slot.append(payload).await? == Append::Refused {
+        ensure!(slot.refused <= ATTEMPTS_BEFORE_LOOKUP, "JetStream refuses a message without a rival");
+    }
+    Ok(slot.sequence)
+}
+
 /// Follows a subject with an ordered push consumer. That is JetStream's cheapest: it is in memory, unreplicated and unacknowledged.
 async fn consume(client: &async_nats::Client, subject: &str) -> anyhow::Result<Positions> {
     let (deliver_subject, filter_subject) = (client.new_inbox(), subject.to_owned());
@@ -110,16 +162,16 @@ fn start_node(
     binary: &Path,
     data: &Path,
     n: usize,
-    addresses: &[(String, String)],
+    [client, cluster, advertised]: [&str; 3],
+    routes: &[String],
     synced: bool,
 ) -> anyhow::Result<Process> {
-    let (client, cluster) = &addresses[n];
-    let routes: Vec<_> = addresses.iter().map(|(_, address)| format!("nats://{address}")).collect();
+    let routes: Vec<_> = routes.iter().map(|address| format!("nats://{address}")).collect();
     let sync = if synced { "sync_interval: always" } else { "" };
     let store = data.join(format!("nats-{n}"));
     let config = format!(
         "server_name: n{n}\nlisten: \"{client}\"\njetstream {{ store_dir: {:?}, max_file_store: 32GB, {sync} }}\n\
-         cluster {{ name: bench, listen: \"{cluster}\", routes: [{}] }}\n",
+         cluster {{ name: bench, listen: \"{cluster}\", advertise: \"{advertised}\", routes: [{}] }}\n",
         store.display().to_string(),
         routes.join(", ")
     );
@@ -135,7 +187,7 @@ async fn create_stream(clients: &HashMap<String, String>, nodes: &[Process]) -> 
     let config = Config {
         name: STREAM.into(),
         subjects: vec![format!("{STREAM}.>")],
-        num_replicas: 3,
+        num_replicas: nodes.len(),
         storage: StorageType::File,
         // Since NATS 2.15 the default is 1000, fewer than the listeners of 256 clients.
         max_consumers: i32::MAX,

@@ -6,7 +6,7 @@ use futures::{StreamExt, stream::BoxStream};
 use crate::limits::{LISTENERS, SUBSCRIBERS_PER_CONNECTION};
 
 /// The position of each entry that one listener receives: its sequence number, or its revision in etcd.
-pub(super) type Positions = BoxStream<'static, anyhow::Result<u64>>;
+pub(crate) type Positions = BoxStream<'static, anyhow::Result<u64>>;
 
 /// Empty in the rows without listeners.
 #[derive(Default)]

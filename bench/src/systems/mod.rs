@@ -4,6 +4,7 @@
 //! Concordat, the key's modification revision in etcd, the subject's last sequence in JetStream.
 
 mod concordat;
+mod distant;
 mod etcd;
 mod floor;
 mod gateway;
@@ -20,6 +21,7 @@ use serde::Serialize;
 
 pub(crate) use self::{
     concordat::{Concordat, OrderingSlot, Stream},
+    distant::{Distant, Peer, Sites},
     floor::{NodeOptions as FloorNodeOptions, Speaker, listen, run_node as run_floor_node},
     gateway::Submissions,
     prepared::Work,

@@ -5,6 +5,15 @@ use std::time::Duration;
 /// Sites of one topology. All their processes run on this machine.
 pub(crate) const SITES_MAX: usize = 15;
 
+/// Sites of a matrix that get a node.
+pub(crate) const MATRIX_VOTERS_MAX: usize = 7;
+
+/// Bytes of a topology's file.
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// A median below this share of its floor is reported. The floor has the mean of the links' jitter, and a median can have a little less.
+pub(crate) const FLOOR_TOLERANCE: f64 = 0.98;
+
 /// Largest weight of a site.
 pub(crate) const MEMBERS_MAX: u32 = 1000;
 
@@ -49,6 +58,9 @@ pub(crate) const RECOVERY_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Latencies above this count as this.
 pub(crate) const LATENCY_MAX: Duration = Duration::from_secs(120);
+
+/// The commits before a load, which are not measured, come at this many times its rate.
+pub(crate) const WARM_UP_RATE: f64 = 3.0;
 
 /// Groups of one load.
 pub(crate) const GROUPS_MAX: usize = 512;

@@ -7,22 +7,29 @@ mod crossover;
 mod dimls;
 mod limits;
 mod load;
+mod matrix;
 mod ordered;
+mod peers;
 mod regions;
 mod results;
 mod sizes;
 mod spec;
 mod split;
+mod spread;
 mod world;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use anyhow::{Context, ensure};
-use clap::Args;
+use clap::{
+    Args, ValueEnum,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
 use serde::Serialize;
 
 use self::{
     limits::TURN_MEMBERS_MAX,
+    load::Load,
     ordered::Ordered,
     world::{Design, slowest_of},
 };
@@ -30,7 +37,7 @@ use crate::{
     args::{self, Common},
     limits::MEMBERS,
     machine::Machine,
-    mls::{Chains, Path},
+    mls::{Chains, Kind, Path},
     progress::Progress,
     report::{self, Report},
 };
@@ -40,7 +47,7 @@ pub(crate) use dimls::{MESSAGES, UPDATES};
 pub(crate) use results::Row;
 pub(crate) use sizes::ANY;
 pub(crate) use spec::Topology;
-pub(crate) use world::floor_of;
+pub(crate) use world::{delivery_floor_of, floor_of, turn_of};
 
 /// What is not measured, and why.
 pub(crate) const MISSING: &[(&str, &str)] = &[
@@ -58,6 +65,9 @@ pub(crate) const MISSING: &[(&str, &str)] = &[
 /// Measures and reports.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let (plan, regions) = (options.plan()?, options.regions()?);
+    if options.spread {
+        return spread::run(&plan, &args::results(options.common.out.as_deref())?).await;
+    }
     if !plan.topologies.is_empty() {
         compare_designs(&options, plan).await?;
     }
@@ -98,6 +108,7 @@ async fn compare_designs(options: &Options, plan: Plan) -> anyhow::Result<()> {
     println!("{}", results::sizes(&rows));
     println!("{}", results::crossover(&rows));
     crossover(&rows).iter().for_each(|line| println!("{line}"));
+    results::below_floor(&rows).for_each(|line| println!("{line}"));
     for (design, why) in MISSING {
         println!("not measured: {design}: {why}");
     }
@@ -117,6 +128,7 @@ async fn compare_designs(options: &Options, plan: Plan) -> anyhow::Result<()> {
 }
 
 pub(crate) const HELP: &str = "\
+  bench topology --spread                       latency against spread for every design, etcd and JetStream: under ten minutes
   bench topology --quick                        metro and continent, in under three minutes
   bench topology --seconds 10                   all presets, shorter loads: some three quarters of an hour
   bench topology                                all presets: about an hour and a half
@@ -125,7 +137,14 @@ pub(crate) const HELP: &str = "\
 The load is public lean commits through gateways with TLS, tokens, validation and access control, unless --bare is given.
 
 Presets: one-rack, metro, region, continent, planet, planet-5, planet-7, mesh. Any TOML file of the same kind works as well; they are in \
-bench/topologies. `regions` is built from planet and metro, and has a report of its own; it takes the first of --members, and ignores --sizes \
+bench/topologies. So does a CSV file with a matrix of round trips in milliseconds, whose first site is the home site:
+
+  ,Oslo,Rome,Lima
+  Oslo,0,38,210
+  Rome,38,0,190
+  Lima,210,190,0
+
+`regions` is built from planet and metro, and has a report of its own; it takes the first of --members, and ignores --sizes \
 and --contention. Writes an HTML page that opens without a network, CSV and JSON.";
 
 /// `bench topology`.
@@ -133,9 +152,16 @@ and --contention. Writes an HTML page that opens without a network, CSV and JSON
 pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// A preset, `regions` or a TOML file. Repeat it for several. By default all presets and `regions`; two presets with --quick.
+    /// A preset, `regions`, a TOML file or a CSV file. Repeat it for several. By default all presets and `regions`; two presets with --quick.
     #[arg(long = "topology", value_name = "PRESET|FILE")]
     topologies: Vec<String>,
+    /// Only draw the latency of a commit against the distance between the sites, for every design and for etcd and JetStream. By default on
+    /// the presets with three sites, and with groups of 16.
+    #[arg(long, conflicts_with_all = ["sizes", "contention", "fault_seconds"])]
+    spread: bool,
+    /// Load `consensus` and `lead` with generated groups of this kind, as `bench costs` has them.
+    #[arg(long, value_parser = PossibleValuesParser::new(["mls", "mls-roles", "demls"]).try_map(|name| Kind::from_str(&name, false)), conflicts_with = "bare")]
+    kind: Option<Kind>,
     /// Commits a second, all groups together.
     #[arg(long)]
     rate: Option<f64>,
@@ -164,6 +190,7 @@ pub(crate) struct Options {
 pub(crate) struct Plan {
     pub(crate) topologies: Vec<Topology>,
     pub(crate) path: Path,
+    pub(crate) kind: Option<Kind>,
     pub(crate) seed: u64,
     pub(crate) data: PathBuf,
     pub(crate) rate: f64,
@@ -180,6 +207,7 @@ pub(crate) struct Plan {
 pub(crate) struct Configuration {
     pub(crate) topologies: Vec<Topology>,
     pub(crate) path: Path,
+    pub(crate) kind: Option<Kind>,
     pub(crate) rate_per_s: f64,
     pub(crate) seconds: f64,
     pub(crate) fault_seconds: f64,
@@ -196,6 +224,7 @@ impl Options {
         let named: Vec<String> = match (self.topologies.is_empty(), quick) {
             (false, _) => self.topologies.iter().filter(|name| *name != regions::NAME).cloned().collect(),
             (true, true) => spec::QUICK.iter().map(|name| (*name).to_owned()).collect(),
+            (true, false) if self.spread => spec::SPREAD.iter().map(|name| (*name).to_owned()).collect(),
             (true, false) => spec::FULL.iter().map(|name| (*name).to_owned()).collect(),
         };
         let or = |given: &[usize], quickly: &[usize], fully: &[usize]| match (given.is_empty(), quick) {
@@ -203,13 +232,18 @@ impl Options {
             (true, true) => quickly.to_vec(),
             (true, false) => fully.to_vec(),
         };
-        let plan = Plan {
+        let mut plan = Plan {
             topologies: named.iter().map(|name| Topology::find(name)).collect::<anyhow::Result<_>>()?,
             path: Path::of(self.bare),
+            kind: self.kind,
             seed: self.common.seed.unwrap_or_else(|| rand::random::<u32>().into()),
             data: args::data(self.common.data_dir.as_deref())?,
             rate: self.rate.unwrap_or(40.0),
-            time: seconds("--seconds", self.seconds.unwrap_or(if quick { 4.0 } else { 30.0 }), 600.0)?,
+            time: seconds(
+                "--seconds",
+                self.seconds.unwrap_or(if quick || self.spread { 4.0 } else { 30.0 }),
+                600.0,
+            )?,
             members: or(&self.members, &[16], &[2, 16, 128, 1000]),
             contention: or(&self.contention, &[8], &[1, 2, 5, 10, 20, 50]),
             fault: seconds(
@@ -219,6 +253,18 @@ impl Options {
             )?,
             sizes: or(&self.sizes, &[4, 16, 64], &[4, 16, 64, 256]),
         };
+        if self.spread {
+            (plan.members, plan.sizes, plan.contention) =
+                (or(&self.members, &[MEMBERS], &[MEMBERS]), Vec::new(), Vec::new());
+            ensure!(
+                matches!(plan.members[..], [..=TURN_MEMBERS_MAX]),
+                "--members: with --spread, expected one size of at most {TURN_MEMBERS_MAX}"
+            );
+            ensure!(
+                !plan.topologies.is_empty(),
+                "--spread does not measure `regions`: name another topology"
+            );
+        }
         ensure!(
             (0.1..=5000.0).contains(&plan.rate),
             "--rate: expected 0.1 to 5000 a second, got {}",
@@ -281,6 +327,12 @@ impl Plan {
         self.topologies.iter().map(slowest_of).max().unwrap_or_default()
     }
 
+    /// The load without turns. It has the same number of groups for each design and topology, so that their chains serve all.
+    fn load(&self, members: usize, sync: Duration) -> Load {
+        let Self { rate, time, seed, kind, .. } = *self;
+        Load { rate, time, members, slowest: self.slowest(), sync, turn: None, seed, filled: kind }
+    }
+
     /// Sizes at which turns are measured.
     pub(crate) fn in_turn(&self) -> impl Iterator<Item = usize> + '_ {
         self.members.iter().copied().filter(|members| *members <= TURN_MEMBERS_MAX)
@@ -296,6 +348,7 @@ impl Plan {
         Configuration {
             topologies: self.topologies.clone(),
             path: self.path,
+            kind: self.kind,
             rate_per_s: self.rate,
             seconds: self.time.as_secs_f64(),
             fault_seconds: self.fault.as_secs_f64(),

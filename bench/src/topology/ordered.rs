@@ -27,7 +27,7 @@ use super::{
     results::Row,
     spec::Topology,
     split,
-    world::{Design, HOME_NODE, World, slowest_of},
+    world::{Design, HOME_NODE, World, slowest_of, turn_of},
 };
 use crate::{
     client::{Answer, Arrivals, Client},
@@ -91,7 +91,7 @@ impl Ordered<'_> {
         Ok(rows)
     }
 
-    async fn loads(&self, world: &World) -> anyhow::Result<Vec<Row>> {
+    pub(super) async fn loads(&self, world: &World) -> anyhow::Result<Vec<Row>> {
         let changing = world.keep_changing();
         let mut rows = Vec::new();
         for members in &self.plan.members {
@@ -111,24 +111,22 @@ impl Ordered<'_> {
     }
 
     async fn load(&self, world: &World, members: usize) -> anyhow::Result<Row> {
-        let Plan { rate, time, seed, .. } = *self.plan;
+        let rate = self.plan.rate;
         let label = format!("{}, groups of {members}", self.label());
         self.progress.now(format!("{label}: {rate} commits/s"));
-        // The same number of groups for each design and topology: then their chains serve all.
-        let slowest = self.plan.slowest();
-        let load = Load { rate, time, members, slowest, sync: self.sync, turn: None, seed };
+        let load = self.plan.load(members, self.sync);
         let loaded = load::run(world, self.chains, load, "load").await?;
         self.progress.done(&format!("{label}: {} commits", loaded.commits));
         Ok(Row::new(self.topology, self.design.name(), members, rate, &loaded))
     }
 
     async fn load_with_turns(&self, world: &World, members: usize) -> anyhow::Result<Row> {
-        let Plan { time, seed, .. } = *self.plan;
-        let (rate, turn) = (self.plan.rate * TURNS_RATE, world.turn(self.sync));
+        let (rate, turn) = (self.plan.rate * TURNS_RATE, turn_of(self.topology, self.sync));
         let label = format!("{}, groups of {members}", self.of("turns"));
         self.progress.now(format!("{label}: {rate} commits/s"));
         let slowest = slowest_of(self.topology);
-        let load = Load { rate, time, members, slowest, sync: self.sync, turn: Some(turn), seed };
+        let load =
+            Load { rate, slowest, turn: Some(turn), filled: None, ..self.plan.load(members, self.sync) };
         let loaded = load::run(world, self.chains, load, "turns").await?;
         self.progress.done(&format!("{label}: {} commits", loaded.commits));
         let row = Row::new(self.topology, "turns", members, rate, &loaded);
@@ -146,7 +144,7 @@ impl Ordered<'_> {
             let mut in_turn = Vec::new();
             for members in &self.plan.contention {
                 self.progress.now(format!("{}: {members} members want to commit", self.of("turns")));
-                let turn = world.turn(self.sync);
+                let turn = turn_of(self.topology, self.sync);
                 in_turn.push(commit_when_our_turn(world, self.chains, *members, turn).await?);
             }
             if let Some(row) = rows.iter_mut().find(|row| row.design == "turns") {
@@ -189,7 +187,7 @@ pub(crate) struct Contention {
 async fn commit_at_once(world: &World, path: LoadPath, members: usize) -> anyhow::Result<Contention> {
     let id = format!("contention-of-{members}");
     let mut group = block_in_place(|| Group::found(&id, members.max(2), path))?;
-    let turns = world.turns();
+    let turns = world.topology.turns();
     world.clients[turns[0]].create_from(&id, &group.group_info, &group.commits).await?;
     let (mut left, mut took, mut wasted): (Vec<usize>, _, _) =
         ((0..members).collect(), Duration::ZERO, 0_usize);
@@ -230,7 +228,7 @@ async fn commit_when_our_turn(
 ) -> anyhow::Result<Contention> {
     let wanted = Wanted { authors: Authors::InOrder, ..Wanted::commits(members.max(2), members) };
     let chain = chains.get(&format!("in-turn-of-{members}"), 1, wanted).await?.remove(0);
-    let turns = world.turns();
+    let turns = world.topology.turns();
     let first = &world.clients[turns[0]];
     first.create(&chain).await?;
     let arrivals = Arc::new(Arrivals::default());

@@ -11,6 +11,7 @@ use super::{
     added::CLIENTS,
     crossover::{Pair, pairs, told},
     dimls::UPDATES,
+    limits::FLOOR_TOLERANCE,
     load::Loaded,
     ordered::{Contention, Faults},
     sizes::ANY,
@@ -84,6 +85,9 @@ pub(crate) struct Row {
     pub(crate) turn_ms: Option<f64>,
     /// Contention: members at once, wasted for each commit, milliseconds until all are done; separated by `/`, levels by a blank.
     pub(crate) contention: String,
+    /// The mean over the sites of each site's median.
+    pub(crate) ordering_mean_ms: Option<f64>,
+    pub(crate) delivery_mean_ms: Option<f64>,
 }
 
 impl Row {
@@ -114,6 +118,8 @@ impl Row {
             delivery_p90_ms: at(&loaded.delivery, 0.9),
             delivery_p99_ms: at(&loaded.delivery, 0.99),
             delivery_p999_ms: at(&loaded.delivery, 0.999),
+            ordering_mean_ms: loaded.ordering_mean_ms,
+            delivery_mean_ms: loaded.delivery_mean_ms,
             undelivered: loaded.undelivered,
             commit_bytes: loaded.commit_bytes,
             site_bytes_per_commit: loaded.site_bytes as f64 / commits,
@@ -137,6 +143,20 @@ impl Row {
             .map(|c| format!("{}/{:.2}/{:.0}", c.members, c.wasted_per_commit, c.all_done_ms));
         self.contention = levels.collect::<Vec<_>>().join(" ");
     }
+}
+
+/// A line for each row that is faster than the network allows, which shows a fault of the benchmark.
+pub(crate) fn below_floor(rows: &[Row]) -> impl Iterator<Item = String> {
+    rows.iter().filter_map(|row| {
+        let accepted = (row.commits > 0).then_some(row.ordering_p50_to_floor);
+        let delivered =
+            row.delivery_p50_to_floor.or(row.delivery_floor_ms.map(|floor| row.delivery_p50_ms / floor));
+        let ratio = accepted.into_iter().chain(delivered).find(|ratio| *ratio < FLOOR_TOLERANCE)?;
+        Some(format!(
+            "warning: {} is at {ratio:.2} of its floor, so the floor or the measurement is wrong",
+            label(row)
+        ))
+    })
 }
 
 /// Ordering and delivery.
@@ -370,7 +390,7 @@ fn ms(value: f64) -> String {
     format!("{value:.1}")
 }
 
-fn table<const N: usize>(header: [&str; N]) -> Table {
+pub(super) fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_header(header);
     for column in table.column_iter_mut().skip(2) {
@@ -537,6 +557,20 @@ fn outages(rows: &[Row]) -> Vec<Mark> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_row_below_its_floor_is_reported() {
+        let row = |accepted, delivered| Row {
+            commits: 1,
+            ordering_p50_to_floor: accepted,
+            delivery_p50_to_floor: delivered,
+            ..Row::default()
+        };
+        let rows =
+            [row(1.0, None), row(0.5, None), row(1.2, Some(0.82)), row(1.2, Some(1.1)), Row::default()];
+        let lines = Vec::from_iter(below_floor(&rows));
+        assert!(matches!(&lines[..], [a, b] if a.contains("0.50") && b.contains("0.82")), "{lines:?}");
+    }
 
     #[test]
     fn what_is_added_is_what_neither_mls_nor_the_network_explains() {

@@ -1,12 +1,15 @@
-//! Topologies: sites, what stands there, and the links between them, as TOML.
+//! Topologies: sites, what stands there, and the links between them, from TOML or from a [matrix](super::matrix).
 
-use std::{collections::BTreeSet, num::NonZeroU64, path::Path, time::Duration};
+use std::{collections::BTreeSet, fs::File, io::Read, num::NonZeroU64, path::Path, time::Duration};
 
-use anyhow::Context;
+use anyhow::{Context, anyhow, ensure};
 use links::{Links, Quality, limits::DELAY_MAX};
 use serde::{Deserialize, Serialize};
 
-use super::limits::{MEMBERS_MAX, SITES_MAX};
+use super::{
+    limits::{FILE_BYTES_MAX, MEMBERS_MAX, SITES_MAX},
+    matrix,
+};
 
 /// A topology as its file has it.
 #[derive(Debug, Clone, Deserialize, Serialize)]
@@ -36,6 +39,14 @@ pub(crate) enum Timing {
 }
 
 impl Timing {
+    pub(super) fn for_round_trip(longest_ms: f64) -> Self {
+        match longest_ms {
+            ..=2.0 => Self::Lan,
+            ..=30.0 => Self::Region,
+            _ => Self::Wan,
+        }
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Lan => "lan",
@@ -94,8 +105,8 @@ pub(crate) enum Event {
 impl Topology {
     /// Reads and checks a topology. `file` is its name in messages.
     pub(crate) fn parse(file: &str, text: &str) -> anyhow::Result<Self> {
-        let topology: Self = toml::from_str(text).map_err(|error| anyhow::anyhow!("{file}: {error}"))?;
-        topology.check().map_err(|wrong| anyhow::anyhow!("{file}: {wrong}"))?;
+        let topology: Self = toml::from_str(text).map_err(|error| anyhow!("{file}: {error}"))?;
+        topology.check().map_err(|wrong| anyhow!("{file}: {wrong}"))?;
         Ok(topology)
     }
 
@@ -104,11 +115,25 @@ impl Topology {
         if let Some((_, text)) = PRESETS.iter().find(|(preset, _)| *preset == name) {
             return Self::parse(&format!("preset {name}"), text);
         }
-        let text = std::fs::read_to_string(Path::new(name)).with_context(|| {
-            let presets: Vec<_> = PRESETS.iter().map(|(name, _)| *name).collect();
-            format!("there is no topology `{name}`: name a file, or one of {}", presets.join(", "))
-        })?;
-        Self::parse(name, &text)
+        let (path, mut bytes) = (Path::new(name), Vec::new());
+        File::open(path)
+            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+            .with_context(|| {
+                let presets: Vec<_> = PRESETS.iter().map(|(name, _)| *name).collect();
+                format!("there is no topology `{name}`: name a file, or one of {}", presets.join(", "))
+            })?;
+        ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "{name}: expected at most {FILE_BYTES_MAX} bytes");
+        ensure!(!bytes.starts_with(b"PK\x03\x04"), "{name} is a workbook: save the sheet as CSV");
+        let is_matrix = |ending: &std::ffi::OsStr| {
+            ["csv", "tsv", "txt"].iter().any(|known| ending.eq_ignore_ascii_case(known))
+        };
+        if !path.extension().is_some_and(is_matrix) {
+            return Self::parse(name, &String::from_utf8_lossy(&bytes));
+        }
+        let topology = matrix::parse(&path.file_stem().unwrap_or_default().to_string_lossy(), &bytes);
+        topology
+            .and_then(|topology| topology.check().map(|()| topology))
+            .map_err(|wrong| anyhow!("{name}: {wrong}"))
     }
 
     fn check(&self) -> Result<(), String> {
@@ -210,18 +235,72 @@ impl Topology {
         link.map_or(Duration::ZERO, |link| link.quality().delay + link.quality().jitter / 2)
     }
 
-    /// What an item of a group without an order needs to the last site with members, as the mean over all members.
-    pub(crate) fn longest_way(&self) -> Duration {
-        let longest = |from: &Site| {
-            let ways = self.sites.iter().zip(self.shortest_ways(&from.name, 0));
-            ways.filter(|(site, _)| site.members > 0).map(|(_, way)| way).max().unwrap_or_default()
-        };
+    /// The sites with a node, the home site first.
+    pub(crate) fn voters(&self) -> Vec<String> {
+        let others = self.sites.iter().filter(|site| site.nodes > 0 && site.name != self.home);
+        [self.home.clone()].into_iter().chain(others.map(|site| site.name.clone())).collect()
+    }
+
+    /// The numbers of the sites, each as often as its weight says, and spread out so that neighbours differ.
+    fn weighted(&self) -> Vec<usize> {
+        let most = self.sites.iter().map(|site| site.members).max().unwrap_or_default();
+        let in_round = |round| self.sites.iter().enumerate().filter(move |(_, site)| site.members > round);
+        (0..most).flat_map(|round| in_round(round).map(|(at, _)| at)).collect()
+    }
+
+    /// The same, but only the sites that have members are numbered.
+    pub(crate) fn turns(&self) -> Vec<usize> {
+        let number = |at: usize| self.sites[..at].iter().filter(|site| site.members > 0).count();
+        self.weighted().into_iter().map(number).collect()
+    }
+
+    /// The number of each member's site in a group of this size.
+    pub(crate) fn sites_of(&self, members: usize) -> Vec<usize> {
+        self.weighted().into_iter().cycle().take(members).collect()
+    }
+
+    /// The mean over all members of something that depends on their site.
+    pub(crate) fn mean(&self, of: impl Fn(&str) -> Duration) -> Duration {
         let members: u32 = self.sites.iter().map(|site| site.members).sum();
-        self.sites.iter().map(|site| longest(site) * site.members).sum::<Duration>() / members.max(1)
+        self.sites.iter().map(|site| of(&site.name) * site.members).sum::<Duration>() / members.max(1)
+    }
+
+    fn round_trips(&self) -> impl Iterator<Item = Duration> {
+        let from = |(at, a): (usize, &'_ Site)| {
+            Vec::from_iter(self.sites[..at].iter().map(|b| self.round_trip(&a.name, &b.name)))
+        };
+        self.sites.iter().enumerate().flat_map(from)
+    }
+
+    /// The spread of the sites.
+    pub(crate) fn mean_round_trip(&self) -> Duration {
+        self.round_trips().sum::<Duration>() / self.round_trips().count().max(1) as u32
+    }
+
+    pub(crate) fn longest_round_trip(&self) -> Duration {
+        self.round_trips().max().unwrap_or_default()
+    }
+
+    /// The round trip from a site to the nearest majority of `voters`.
+    pub(crate) fn majority(&self, site: &str, voters: &[String]) -> Duration {
+        let mut round_trips = Vec::from_iter(voters.iter().map(|voter| self.round_trip(site, voter)));
+        round_trips.sort_unstable();
+        round_trips.get(voters.len() / 2).copied().unwrap_or_default()
+    }
+
+    /// What no protocol that stores on a majority can be faster than, as the mean over all members.
+    pub(crate) fn nearest_majority(&self) -> Duration {
+        self.mean(|site| self.majority(site, &self.voters()))
+    }
+
+    /// What so many bytes need from a site to the last member of a group of this size, without an order.
+    pub(crate) fn longest_way(&self, from: &str, members: usize, bytes: usize) -> Duration {
+        let ways = self.shortest_ways(from, bytes);
+        self.sites_of(members).into_iter().map(|site| ways[site]).max().unwrap_or_default()
     }
 
     /// The shortest way for so many bytes from one site to each other, over other sites where that is shorter, in the order of the sites.
-    pub(crate) fn shortest_ways(&self, from: &str, bytes: usize) -> Vec<Duration> {
+    fn shortest_ways(&self, from: &str, bytes: usize) -> Vec<Duration> {
         let hop = |a: &Site, b: &Site| self.one_way(&a.name, &b.name) + self.sending(&a.name, &b.name, bytes);
         let start = |site: &Site| if site.name == from { Duration::ZERO } else { Duration::MAX };
         let mut ways: Vec<Duration> = self.sites.iter().map(start).collect();
@@ -238,6 +317,17 @@ impl Topology {
 }
 
 impl Link {
+    pub(super) fn between(sites: [String; 2], round_trip_ms: f64) -> Self {
+        Self {
+            between: Some(sites),
+            from_to: None,
+            round_trip_ms: Some(round_trip_ms),
+            one_way_ms: None,
+            jitter_ms: 0.0,
+            bandwidth_mbit: None,
+        }
+    }
+
     fn check(&self, key: &str, is_site: &impl Fn(&str, &str) -> Result<(), String>) -> Result<(), String> {
         let (which, sites, millis) = match (&self.between, &self.from_to, self.round_trip_ms, self.one_way_ms)
         {
@@ -307,6 +397,9 @@ pub(crate) const PRESETS: &[(&str, &str)] = &[
 pub(crate) const FULL: &[&str] =
     &["one-rack", "metro", "region", "continent", "planet", "planet-5", "planet-7", "mesh"];
 
+/// Those of `--spread`, which have three sites each.
+pub(crate) const SPREAD: &[&str] = &["one-rack", "metro", "region", "continent", "planet"];
+
 /// Those of a quick run.
 pub(crate) const QUICK: &[&str] = &["metro", "continent"];
 
@@ -374,6 +467,13 @@ mod tests {
         assert_eq!(millis(0), [0.0, 5.0, 15.0]);
         // A kilobyte takes a millisecond on each link.
         assert_eq!(millis(1000), [0.0, 6.0, 17.0]);
+    }
+
+    #[test]
+    fn the_way_to_the_last_member_leads_to_no_site_without_one() {
+        let planet = Topology::find("planet").unwrap();
+        let ms = |members| planet.longest_way("virginia", members, 0).as_millis();
+        assert_eq!((ms(2), ms(3)), (40, 73));
     }
 
     #[test]

@@ -34,6 +34,13 @@ impl Design {
             Self::Lead => "lead",
         }
     }
+
+    fn voters(self, topology: &Topology) -> Vec<String> {
+        match self {
+            Self::Consensus => topology.voters(),
+            Self::Lead => vec![topology.home.clone()],
+        }
+    }
 }
 
 /// The node of the home site, which forms the cluster.
@@ -58,11 +65,7 @@ impl World {
         plan: &Plan,
     ) -> anyhow::Result<Self> {
         // The first node forms the cluster.
-        let mut voters = vec![topology.home.clone()];
-        if design == Design::Consensus {
-            let others = topology.sites.iter().filter(|site| site.nodes > 0 && site.name != topology.home);
-            voters.extend(others.map(|site| site.name.clone()));
-        }
+        let voters = design.voters(topology);
         let leaders = vec![topology.home.clone(); DATA_SHARDS as usize + 1];
         let world = Self::lay_out(topology, voters, DATA_SHARDS, &leaders, dir, plan)?;
         world.cluster.launch().await.context("starting the processes")?;
@@ -147,35 +150,9 @@ impl World {
         keep_changing(&self.links, &self.topology)
     }
 
-    /// Sites of the clients, as often as their weight says.
-    pub(crate) fn turns(&self) -> Vec<usize> {
-        let weight = |client: &Client| self.topology.site(&client.site).map_or(0, |site| site.members);
-        let most = self.clients.iter().map(weight).max().unwrap_or(0);
-        // Spread out, so that neighbours in time are at different sites.
-        (0..most)
-            .flat_map(|round| {
-                self.clients.iter().enumerate().filter(move |(_, c)| weight(c) > round).map(|(i, _)| i)
-            })
-            .collect()
-    }
-
-    /// What no design of this kind can be faster than: to the leader and back, to the quorum-th fastest voter and back, one sync.
+    /// The [floor](floor_for) of a small commit, with one sync.
     pub(crate) fn floor(&self, site: &str, sync: Duration) -> Duration {
-        self.topology.round_trip(site, &self.topology.home) + quorum(&self.topology, &self.voters) + sync
-    }
-
-    /// [`floor`](Self::floor) for a commit of this size: where bandwidth is limited, it takes its time on the way to the leader and to the voter.
-    pub(crate) fn floor_for(&self, site: &str, sync: Duration, bytes: usize) -> Duration {
-        let home = &self.topology.home;
-        let to_voter = self.voters.iter().filter(|voter| *voter != home);
-        let on_to = to_voter.map(|voter| self.topology.sending(home, voter, bytes)).min().unwrap_or_default();
-        self.floor(site, sync) + self.topology.sending(site, home, bytes) + on_to
-    }
-
-    /// So long that whoever's turn it is can learn of it, ask, and be answered.
-    pub(crate) fn turn(&self, sync: Duration) -> Duration {
-        let slowest = self.clients.iter().map(|client| self.floor(&client.site, sync)).max();
-        slowest.unwrap_or_default() * 2 + TURN_SLACK
+        floor_for(&self.topology, &self.voters, site, 0) + sync
     }
 
     /// The ids of all processes that run.
@@ -206,36 +183,40 @@ pub(crate) fn keep_changing(links: &Arc<Links>, topology: &Topology) -> Option<A
     })))
 }
 
-/// From the home site to the quorum-th fastest voter and back; the leader is one of the quorum itself.
-fn quorum(topology: &Topology, voters: &[String]) -> Duration {
-    let others = voters.iter().filter(|voter| **voter != topology.home);
-    let mut round_trips: Vec<Duration> =
-        others.map(|voter| topology.round_trip(&topology.home, voter)).collect();
-    round_trips.sort_unstable();
-    let needed = voters.len() / 2;
-    needed.checked_sub(1).and_then(|at| round_trips.get(at)).copied().unwrap_or_default()
+/// The network's part of what a commit of this size takes if a leader at the home site answers it: to the leader and back, and from there
+/// to a majority and back.
+pub(super) fn floor_for(topology: &Topology, voters: &[String], site: &str, bytes: usize) -> Duration {
+    let home = &topology.home;
+    let others = voters.iter().filter(|voter| *voter != home);
+    let sending = others.map(|voter| topology.sending(home, voter, bytes)).min().unwrap_or_default();
+    topology.round_trip(site, home)
+        + topology.sending(site, home, bytes)
+        + topology.majority(home, voters)
+        + sending
 }
 
-/// The network's part of the floor for the site that is farthest from home, with the sites' nodes as voters.
+/// That floor for the site that is farthest from home, with the sites' nodes as voters.
 pub(crate) fn slowest_of(topology: &Topology) -> Duration {
-    let voters: Vec<String> =
-        topology.sites.iter().filter(|site| site.nodes > 0).map(|site| site.name.clone()).collect();
     let with_members = topology.sites.iter().filter(|site| site.members > 0);
-    let ways = with_members.map(|site| topology.round_trip(&site.name, &topology.home));
-    ways.max().unwrap_or_default() + quorum(topology, &voters)
+    with_members.map(|site| floor_for(topology, &topology.voters(), &site.name, 0)).max().unwrap_or_default()
 }
 
-/// The network's part of the floor, as the mean over all members: with the sites' nodes as voters, or with one server at home.
-pub(crate) fn floor_of(topology: &Topology, voters: bool) -> Duration {
-    let nodes = topology.sites.iter().filter(|site| site.nodes > 0 && (voters || site.name == topology.home));
-    let voters: Vec<String> = nodes.map(|site| site.name.clone()).collect();
-    let members: u32 = topology.sites.iter().map(|site| site.members).sum();
-    let ways: Duration = topology
-        .sites
-        .iter()
-        .map(|site| topology.round_trip(&site.name, &topology.home) * site.members)
-        .sum();
-    ways / members.max(1) + quorum(topology, &voters)
+/// That floor as the mean over all members: with the sites' nodes as voters, or with one server at home.
+pub(crate) fn floor_of(topology: &Topology, has_voters: bool) -> Duration {
+    let voters = if has_voters { Design::Consensus } else { Design::Lead }.voters(topology);
+    topology.mean(|site| floor_for(topology, &voters, site, 0))
+}
+
+/// The same until the last site with members has the commit.
+pub(crate) fn delivery_floor_of(topology: &Topology) -> Duration {
+    let one_way = |site: &str| topology.round_trip(site, &topology.home) / 2;
+    let last = topology.sites.iter().filter(|site| site.members > 0).map(|site| one_way(&site.name)).max();
+    topology.mean(one_way) + topology.majority(&topology.home, &topology.voters()) + last.unwrap_or_default()
+}
+
+/// A turn that is so long that whoever has it can learn of it, ask, and be answered.
+pub(crate) fn turn_of(topology: &Topology, sync: Duration) -> Duration {
+    (slowest_of(topology) + sync) * 2 + TURN_SLACK
 }
 
 /// Measures in a new folder in `data`.

@@ -10,7 +10,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
     direction::Direction,
-    limits::CONNECT_TIMEOUT,
+    limits::{CONNECT_TIMEOUT, MARKER_WITHIN_BYTES},
     narrow,
     pipe::{End, carry},
     timer::Timer,
@@ -23,6 +23,17 @@ pub(crate) struct Route {
     pub(crate) back: Arc<Direction>,
     /// host:port.
     pub(crate) target: String,
+}
+
+/// The route whose marker is in the caller's first bytes, or else the first one.
+pub(crate) async fn choose<'a>(routes: &'a [(Vec<u8>, Route)], caller: &TcpStream) -> Option<&'a Route> {
+    let mut marked = None;
+    if routes.len() > 1 {
+        let mut first = vec![0; MARKER_WITHIN_BYTES];
+        let read = timeout(CONNECT_TIMEOUT, caller.peek(&mut first)).await.ok()?.ok()?;
+        marked = routes.iter().find(|(marker, _)| (0..read).any(|at| first[at..read].starts_with(marker)));
+    }
+    marked.or(routes.first()).map(|(_, route)| route)
 }
 
 impl Route {

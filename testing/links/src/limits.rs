@@ -38,3 +38,6 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause after an error of the listener that does not concern one connection, such as no free file descriptors.
 pub const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// How many of a connection's first bytes are searched for the text that shows its site.
+pub const MARKER_WITHIN_BYTES: usize = 2048;

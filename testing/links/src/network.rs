@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    net::{Ipv4Addr, TcpListener as StdListener},
+    net::{Ipv4Addr, SocketAddr, TcpListener as StdListener},
     sync::{Arc, mpsc},
     thread::JoinHandle,
     time::Duration,
@@ -14,7 +14,7 @@ use tokio::{net::TcpListener, runtime::Handle, sync::Semaphore, task::JoinSet, t
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    connection::{Route, round_trip},
+    connection::{Route, choose, round_trip},
     direction::{Cut, Direction},
     limits::{ACCEPT_BACKOFF, CONNECTIONS_MAX, DELAY_MAX, SITES_MAX},
     narrow,
@@ -110,9 +110,30 @@ impl Links {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?.to_string();
         let route = Route { there: Arc::clone(there), back: Arc::clone(back), target: target.to_owned() };
-        self.runtime.spawn(accept(listener, route, self.stop.clone()));
+        self.runtime.spawn(accept(listener, Arc::new([(Vec::new(), route)]), self.stop.clone()));
         open.insert(key, address.clone());
         Ok(address)
+    }
+
+    /// For a protocol in which all members dial one advertised `address` to reach `target` at site `to`. `callers` has each other site with
+    /// text that only its connections send first. A connection with none of them counts as one from the first site.
+    pub fn open_shared(
+        &self,
+        address: SocketAddr,
+        callers: &[(&str, String)],
+        to: &str,
+        target: &str,
+    ) -> Result<(), LinkError> {
+        let route = |(from, marker): &(&str, String)| {
+            let (there, back) =
+                (Arc::clone(self.direction(from, to)?), Arc::clone(self.direction(to, from)?));
+            Ok((marker.clone().into_bytes(), Route { there, back, target: target.to_owned() }))
+        };
+        let routes = callers.iter().map(route).collect::<Result<_, LinkError>>()?;
+        let listener = StdListener::bind(address)?;
+        listener.set_nonblocking(true)?;
+        self.runtime.spawn(accept(listener, routes, self.stop.clone()));
+        Ok(())
     }
 
     /// Changes what the direction `from` → `to` is like, from the next piece of data on.
@@ -257,7 +278,7 @@ fn drive(stop: CancellationToken) -> io::Result<(Handle, JoinHandle<()>)> {
     Ok((handle, thread))
 }
 
-async fn accept(listener: StdListener, route: Route, stop: CancellationToken) {
+async fn accept(listener: StdListener, routes: Arc<[(Vec<u8>, Route)]>, stop: CancellationToken) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "a link cannot be served"),
@@ -275,9 +296,11 @@ async fn accept(listener: StdListener, route: Route, stop: CancellationToken) {
             Ok((caller, _)) => {
                 // Fails only on a connection that is dead already.
                 let _ = caller.set_nodelay(true);
-                let route = route.clone();
+                let routes = Arc::clone(&routes);
                 connections.spawn(async move {
-                    route.serve(caller).await;
+                    if let Some(route) = choose(&routes, &caller).await {
+                        route.serve(caller).await;
+                    }
                     drop(permit);
                 });
             }

@@ -341,3 +341,23 @@ fn mistakes_are_named() {
     let long = Quality::delay(limits::DELAY_MAX + MS);
     assert!(matches!(links.set("a", "b", long), Err(LinkError::TooLong(_))));
 }
+
+#[test]
+fn callers_of_a_shared_address_take_the_link_of_their_own_site() {
+    let links = Links::start(["a", "b", "c"], 7).unwrap();
+    let (server, free) =
+        (TcpListener::bind("127.0.0.1:0").unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (target, address) = (server.local_addr().unwrap().to_string(), free.local_addr().unwrap());
+    drop(free);
+    links.open_shared(address, &[("a", "From: a".into()), ("c", "From: c".into())], "b", &target).unwrap();
+    for (request, site) in [("GET From: c", "c"), ("GET", "a")] {
+        let before = links.bytes(site, "b").unwrap();
+        TcpStream::connect(address).unwrap().write_all(request.as_bytes()).unwrap();
+        let mut received = String::new();
+        server.accept().unwrap().0.read_to_string(&mut received).unwrap();
+        assert_eq!(
+            (&received[..], links.bytes(site, "b").unwrap() - before),
+            (request, request.len() as u64)
+        );
+    }
+}

@@ -19,6 +19,7 @@ use crate::{
     process::cpu_time,
     topology::{
         limits::{DELIVERY_DEADLINE, RECOVERY_DEADLINE, TIMER_RESOLUTION},
+        load::draw,
         spec::Topology,
     },
 };
@@ -29,6 +30,8 @@ pub(super) struct Load {
     /// Items a second, of all senders together.
     pub(super) rate: f64,
     pub(super) time: Duration,
+    /// Draws the sender of each item.
+    pub(super) seed: u64,
 }
 
 /// What came out.
@@ -57,7 +60,7 @@ pub(super) async fn run(members: &mut Members, gateways: &Gateways, load: Load) 
 }
 
 async fn send(members: &mut Members, load: Load) -> anyhow::Result<()> {
-    let begun = Instant::now();
+    let (begun, sessions) = (Instant::now(), Vec::from_iter(0..members.sessions()));
     for number in 0.. {
         let scheduled = begun + Duration::from_secs_f64(number as f64 / load.rate);
         if scheduled >= begun + load.time {
@@ -66,7 +69,11 @@ async fn send(members: &mut Members, load: Load) -> anyhow::Result<()> {
         sleep_until(scheduled.into()).await;
         members.check()?;
         let now = Instant::now();
-        members.send(number, load.what, if now - scheduled <= TIMER_RESOLUTION { now } else { scheduled })?;
+        members.send(
+            draw(load.seed, 0, number, &sessions),
+            load.what,
+            if now - scheduled <= TIMER_RESOLUTION { now } else { scheduled },
+        )?;
     }
     Ok(())
 }

@@ -34,14 +34,6 @@ use crate::{
     },
 };
 
-/// Sites of `members` members, by the sites' weights.
-pub(super) fn spread(topology: &Topology, members: usize) -> Vec<usize> {
-    let most = topology.sites.iter().map(|site| site.members).max().unwrap_or_default();
-    let in_round = |round| topology.sites.iter().enumerate().filter(move |(_, site)| site.members > round);
-    let turns: Vec<usize> = (0..most).flat_map(|round| in_round(round).map(|(at, _)| at)).collect();
-    turns.iter().copied().cycle().take(members).collect()
-}
-
 /// Which of the members at these sites are sessions.
 pub(super) fn sessions(sites: &[usize]) -> BTreeSet<usize> {
     let at_site = if sites.len() <= SMALL_DGROUP { SESSIONS_AT_SITE } else { 1 };
@@ -80,7 +72,7 @@ impl Members {
         dir: &Path,
         seed: u64,
     ) -> anyhow::Result<Self> {
-        let (sites, names) = (spread(topology, count), (0..count).map(|n| format!("member-{n:03}")));
+        let (sites, names) = (topology.sites_of(count), (0..count).map(|n| format!("member-{n:03}")));
         let ids = names.map(ClientId::new).collect::<Result<Vec<_>, _>>()?;
         let mut nonce = [0; 16];
         nonce[..8].copy_from_slice(&seed.to_be_bytes());
@@ -200,7 +192,7 @@ impl Members {
 
     /// The session with this number sends something that is due at this moment.
     pub(super) fn send(&self, session: usize, what: What, due: Instant) -> anyhow::Result<()> {
-        Ok(self.workers[session % self.workers.len()].orders.send(Order::Send(what, due))?)
+        Ok(self.workers[session].orders.send(Order::Send(what, due))?)
     }
 
     async fn wait(&mut self, what: &str, holds: impl Fn(Standing) -> bool) -> anyhow::Result<()> {
@@ -364,11 +356,11 @@ mod tests {
         let mut topology = Topology::find("continent").unwrap();
         topology.sites[1].members = 3;
         topology.sites[2].members = 0;
-        let sites = spread(&topology, 9);
+        let sites = topology.sites_of(9);
         assert_eq!(sites, [0, 1, 1, 1, 0, 1, 1, 1, 0]);
         assert_eq!(sessions(&sites), BTreeSet::from([0, 1, 2, 4]));
         assert_eq!(
-            sessions(&spread(&topology, 64)),
+            sessions(&topology.sites_of(64)),
             BTreeSet::from([0, 1]),
             "one at a site in a large group"
         );

@@ -3,7 +3,12 @@
 mod load;
 mod members;
 
-use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::Context;
 use hdrhistogram::Histogram;
@@ -19,6 +24,7 @@ use self::{
 use super::{
     Plan,
     limits::{ITEMS_CORE, ITEMS_RATE, LATENCY_MAX},
+    load::mean_over_sites,
     results::Row,
     spec::Topology,
     world::{keep_changing, within},
@@ -43,10 +49,24 @@ pub(crate) async fn run(
     for (nth, count) in plan.sizes.iter().enumerate() {
         // It concerns the design on the topology, whatever the size of the group.
         let cut_off = nth == 0 && topology.sites.len() > 1;
-        let of = Measurement { plan, topology, count: *count, taken_in: taken_in(*count), sync, cut_off };
+        let loads = &[What::Update, What::Message];
+        let of =
+            Measurement { plan, topology, count: *count, taken_in: taken_in(*count), sync, loads, cut_off };
         rows.extend(within(&plan.data, "dimls-", async |dir| of.run(dir, progress).await).await?);
     }
     Ok(rows)
+}
+
+/// Only the row for UPDATEs in a group of `count`, without a fault.
+pub(super) async fn updates(
+    plan: &Plan,
+    topology: &Topology,
+    count: usize,
+    (taken_in, sync): (Duration, Duration),
+    progress: &Progress,
+) -> anyhow::Result<Option<Row>> {
+    let of = Measurement { plan, topology, count, taken_in, sync, loads: &[What::Update], cut_off: false };
+    Ok(within(&plan.data, "dimls-", async |dir| of.run(dir, progress).await).await?.pop())
 }
 
 /// What is measured of one DGroup.
@@ -59,6 +79,8 @@ struct Measurement<'a> {
     taken_in: Duration,
     /// Median of a sync on the disk.
     sync: Duration,
+    /// They share the plan's time.
+    loads: &'a [What],
     /// Also what becomes of it while the home site is cut off.
     cut_off: bool,
 }
@@ -77,9 +99,9 @@ impl Measurement<'_> {
         let used = self.taken_in.as_secs_f64() * members.sessions() as f64;
         let rate = (plan.rate * ITEMS_RATE).min(ITEMS_CORE / used.max(f64::EPSILON));
         let mut rows = Vec::new();
-        for what in [What::Update, What::Message] {
+        for what in self.loads.iter().copied() {
             progress.now(format!("{label}: {rate:.1} a second of kind {what:?}"));
-            let load = Load { what, rate, time: plan.time / 2 };
+            let load = Load { what, rate, time: plan.time / self.loads.len() as u32, seed: plan.seed };
             let sent = load::run(&mut members, &gateways, load).await?;
             rows.push(row(topology, count, members.sessions(), load, &sent, self.sync)?);
         }
@@ -87,7 +109,7 @@ impl Measurement<'_> {
         gateways.links.heal_all();
         if self.cut_off {
             progress.now(format!("{label}: the home site is cut off"));
-            let load = Load { what: What::Update, rate, time: plan.fault };
+            let load = Load { what: What::Update, rate, time: plan.fault, seed: plan.seed };
             let isolated = load::isolate(&mut members, &gateways, topology, load).await?;
             if let Some(row) = rows.iter_mut().find(|row| row.design == UPDATES) {
                 row.add_isolated(&isolated);
@@ -110,7 +132,7 @@ fn row(
     let (mut arrived, mut taken, mut to_floor) = (histogram()?, histogram()?, histogram()?);
     let (mut floor_ms, mut undelivered, mut bytes, mut downloaded) = (0.0, 0, 0, 0);
     for trace in &sent.traces {
-        let floor = floor(topology, trace) + sync;
+        let floor = topology.longest_way(&topology.sites[trace.site].name, count, trace.bytes) + sync;
         floor_ms += millis(floor) / sent.traces.len() as f64;
         bytes += trace.bytes;
         downloaded += trace.reader_bytes;
@@ -129,6 +151,10 @@ fn row(
         }
     }
     let at = |histogram: &Histogram<u64>, quantile| histogram.value_at_quantile(quantile) as f64 / 1e3;
+    let mean = |of: fn(&Trace) -> Option<Instant>| {
+        let delivered = sent.traces.iter().filter(|trace| trace.taken.0 + 1 == count);
+        mean_over_sites(delivered.filter_map(|trace| Some((trace.site, of(trace)? - trace.due))))
+    };
     let items = sent.traces.len().max(1) as f64;
     Ok(Row {
         topology: topology.name.clone(),
@@ -154,6 +180,8 @@ fn row(
         delivery_p999_ms: at(&taken, 0.999),
         delivery_floor_ms: Some(floor_ms),
         delivery_p50_to_floor: Some(at(&to_floor, 0.5)),
+        ordering_mean_ms: mean(|trace| trace.accepted),
+        delivery_mean_ms: mean(|trace| Some(trace.taken.1)),
         arrival_p50_ms: Some(at(&arrived, 0.5)),
         undelivered,
         sessions: Some(sessions),
@@ -163,13 +191,6 @@ fn row(
         cpu_ms_per_commit: millis(sent.server_cpu) / items,
         ..Row::default()
     })
-}
-
-/// What the network takes at least: the longest of the shortest ways from the sender's site to a site with members.
-fn floor(topology: &Topology, trace: &Trace) -> Duration {
-    let ways = topology.shortest_ways(&topology.sites[trace.site].name, trace.bytes);
-    let with_members = topology.sites.iter().zip(ways).filter(|(site, _)| site.members > 0);
-    with_members.map(|(_, way)| way).max().unwrap_or_default()
 }
 
 impl Row {

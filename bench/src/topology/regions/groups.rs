@@ -17,7 +17,7 @@ use crate::{
     topology::{
         Plan,
         limits::DELIVERY_DEADLINE,
-        load::{self, Done, Load},
+        load::{self, Done, Load, Schedule},
         world::World,
     },
 };
@@ -95,6 +95,7 @@ pub(super) struct Groups<'a> {
     rate: f64,
     /// Commits of each group in one load.
     rounds: usize,
+    seed: u64,
     /// Commits of each group so far.
     sent: usize,
     arrivals: Arc<Arrivals>,
@@ -129,8 +130,8 @@ impl<'a> Groups<'a> {
         time: Duration,
         loads: u32,
     ) -> anyhow::Result<Self> {
-        let (world, size, slowest) = (stage.world, stage.plan.largest(), stage.plan.slowest());
-        let load = Load { rate, time, members: size, slowest, sync: Duration::ZERO, turn: None, seed: 0 };
+        let (world, size) = (stage.world, stage.plan.largest());
+        let load = Load { rate, time, ..stage.plan.load(size, Duration::ZERO) };
         // The same number in every load that is compared with another.
         let count = load::groups(&load).next_multiple_of(world.clients.len());
         let members: Vec<Members> = kinds.iter().cycle().take(count).cloned().collect();
@@ -143,8 +144,17 @@ impl<'a> Groups<'a> {
             followers
                 .extend(members.readers.iter().map(|site| world.clients[*site].follow(chain, &arrivals)));
         }
-        let mut groups =
-            Self { world, chains, members, rate, rounds, sent: 0, arrivals, _followers: followers };
+        let mut groups = Self {
+            world,
+            chains,
+            members,
+            seed: load.seed,
+            rate,
+            rounds,
+            sent: 0,
+            arrivals,
+            _followers: followers,
+        };
         // A gateway's first commit in a group also fetches the group's public state.
         groups.send(warm_up).await?;
         Ok(groups)
@@ -161,13 +171,14 @@ impl<'a> Groups<'a> {
         self.sent = rounds.end;
         let site_of = |group: usize, nth: usize| {
             let senders = &self.members[group].senders;
-            senders[(group + nth) % senders.len()]
+            senders.get(nth).copied().unwrap_or_else(|| load::draw(self.seed, group, nth, senders))
         };
         let time = Duration::from_secs_f64((rounds.len() * self.chains.len()) as f64 / self.rate);
-        let done = load::send(&self.world.clients, &self.chains, rounds, self.rate, time, site_of).await?;
+        let schedule = Schedule { groups: self.chains.len(), rounds, rate: self.rate, time };
+        let done = schedule.send(&self.world.clients, &self.chains, site_of).await?;
         let has_arrived = |done: &Done| {
             let readers = self.members[done.group].readers.len();
-            self.arrivals.last(&self.chains[done.group].id, done.epoch, readers).is_some()
+            self.arrivals.last(&self.chains[done.group].id, done.position, readers).is_some()
         };
         let delivered = || done.iter().all(has_arrived).then_some(());
         until("every subscriber to have every commit", DELIVERY_DEADLINE, delivered).await?;
