@@ -3,7 +3,8 @@
 #   prometheus --config.file=docs/prometheus.yml
 #
 # The alerts tell clusters apart by the label `namespace` and processes by `pod`, which Prometheus sets by itself on Kubernetes. Here they are
-# set by hand: one `namespace` for a cluster, one `pod` for a process.
+# set by hand: one `namespace` for a cluster, one `pod` for a process. Keep the name of the job, and `node` or `gateway` in each `pod`: the
+# alerts recognize a process that has never answered by them.
 global:
   scrape_interval: 15s
 

@@ -68,6 +68,18 @@ render_all() {
 
 if has helm "lint, templates, refusals"; then
   render_all "$work"
+  # `helm template` leaves the notes out, so a copy of the chart has them as an object.
+  cp -r concordat "$work/noted"
+  printf '{{ define "notes" }}%s{{ end }}\nnotes: |{{ include "notes" . | nindent 2 }}\n' "$(<concordat/templates/NOTES.txt)" >"$work/noted/templates/notes.yaml"
+  while IFS=$'\t' read -r values set line; do
+    [[ $values == \#* ]] && continue
+    helm template concordat "$work/noted" --namespace prod --kube-version "$kubernetes" -f "tests/good/$values.yaml" --set "$set" -s templates/notes.yaml >"$work/out"
+    if grep -q -- "${line#!}" "$work/out"; then [[ $line != !* ]]; else [[ $line == !* ]]; fi || fail "the notes of $values with $set fail '$line': $(<"$work/out")"
+  done <tests/notes.txt
+  ok
+  client=$(helm template chat concordat --kube-version "$kubernetes" -f tests/good/browsers.yaml -s templates/tests/public.yaml | grep -o '[a-z-]*-check')
+  grep -q "$client for the release chat" concordat/values.yaml || fail "values.yaml does not name the test's client $client"
+  ok
   if has "$tools/helm4/helm" "the same with Helm 4"; then
     PATH=$tools/helm4:$PATH render_all "$work/helm4"
     # Equal objects need to be checked only once.
@@ -105,12 +117,17 @@ fi
 if has promtool "alert rules and their tests"; then
   promtool check rules concordat/alerts/concordat.yaml >"$work/out" 2>&1 || fail "$(<"$work/out")"
   promtool check config ../docs/prometheus.yml >"$work/out" 2>&1 || fail "$(<"$work/out")"
-  (cd tests && promtool test rules alerts.test.yaml) >"$work/out" 2>&1 || fail "$(<"$work/out")"
+  (cd tests && promtool test rules ./*.test.yaml) >"$work/out" 2>&1 || fail "$(<"$work/out")"
   for alert in $(sed -n 's/^ *- alert: //p' concordat/alerts/concordat.yaml); do
-    grep -q "alertname: $alert" tests/alerts.test.yaml || fail "$alert has no test in helm/tests/alerts.test.yaml"
+    grep -q "alertname: $alert" tests/*.test.yaml || fail "$alert has no test in helm/tests"
     grep -q "^### $alert\$" ../docs/operate/alerts.md || fail "$alert is not explained in docs/operate/alerts.md"
   done
   ok
+  if has python "the queries of the dashboards"; then
+    python tests/panels.py >"$work/panels.json"
+    promtool test rules "$work/panels.json" >"$work/out" 2>&1 || fail "$(<"$work/out")"
+    ok
+  fi
 fi
 
 # One version everywhere.

@@ -145,13 +145,17 @@ nodes:
 gateways:
   enabled: true
   replicas: 2
-  # The cipher suites of new groups and new clients, with the preferred one first, for example [p384, p256]. Empty allows all.
+  # The cipher suites of new groups and new clients, for example [p384, p256]. Empty allows all.
+  # A new device that names no suite takes x25519 if that is allowed, and else the first one.
   cipherSuites: []
   # The lease: how many days these gateways can be offline, or on a slow uplink, without losing DeMLS messages (docs/operate/sites.md). Use
   # 0 for ordinary gateways. tls.renewBefore must be at least a week longer.
   awayDays: 0
-  # Keys of the TOML configuration file of `mls-gateway serve`.
+  # Keys of the TOML configuration file of `mls-gateway serve`. Web pages need their origin here: allow_origin: [https://app.example.org].
   settings: {}
+  # A Secret with tls.crt and tls.key from a CA that clients trust (client_tls_cert and client_tls_key). Browsers need it behind a TLSRoute
+  # or a load balancer. All clients then get this certificate, also inside the cluster, so `helm test` connects only to publicTest.url.
+  publicCertificate: { secret: "" }
   # A ConfigMap or Secret with the public keys that verify client tokens (JWKS or PEM). Changes apply without a restart.
   tokenKeys: { configMap: "", secret: "", key: tokens.pem }
   # Keys of a site's local token issuer. They are trusted only for the names in settings.site_token_name, such as ["*@aurora.example"].
@@ -214,9 +218,9 @@ gateways:
   # A Gateway API route. This is the preferred way to expose gateways to clients outside this Kubernetes cluster.
   route:
     enabled: false
-    # Set this to TLSRoute, which passes TLS through and supports gRPC, browsers and client certificates. HTTPRoute and GRPCRoute terminate
-    # TLS, so clients must use tokens. A GRPCRoute does not work with Traefik, and cannot disable its controller's timeout, which would
-    # cut every stream: see docs/operate/install.md#ingress.
+    # Set this to TLSRoute, which passes TLS through and supports gRPC, client certificates and, with publicCertificate, browsers.
+    # HTTPRoute and GRPCRoute terminate TLS, so clients must use tokens. A GRPCRoute does not work with Traefik, and cannot disable its
+    # controller's timeout, which would cut every stream: see docs/operate/install.md#ingress.
     kind: GRPCRoute
     # Change this if your Gateway API provides the kind under a different version.
     apiVersion: gateway.networking.k8s.io/v1
@@ -241,9 +245,11 @@ gateways:
   publicTest:
     # For example https://chat.example.org. Empty tests only the service.
     url: ""
-    # Where TLS is terminated: a Secret with a token for the client RELEASE-check. Without one, the test uses its client certificate.
+    # Where TLS is terminated: a Secret with a token for the test's client. Without one, the test uses its client certificate. The client is
+    # named after the gateways' service: concordat-check for the release concordat, and chat-concordat-check for the release chat.
     token: { secret: "", key: token }
     # The CAs of the certificate at url. The default is the system's trust store with a token, and the release's CA without.
+    # With publicCertificate and no token, it must contain both that certificate's CA and the release's.
     ca: { configMap: "", secret: "", key: ca.crt }
   persistence:
     size: 10Gi

@@ -1,6 +1,7 @@
 # promtool test rules: each alert fires when it should, and not before.
 rule_files: [../concordat/alerts/concordat.yaml]
 evaluation_interval: 15s
+group_eval_order: [concordat-targets, concordat-ordering, concordat-gateway, concordat-site, concordat-tls]
 tests:
   - name: a lost quorum, seen by all nodes, and no leader
     interval: 15s
@@ -273,32 +274,6 @@ tests:
               summary: old rejected its new certificate, key or CA
               description: The process keeps using the old files until they expire.
               runbook: docs/operate/alerts.md#concordatcertificaterefused
-  - name: backups that stop, that go on with one node missing them, and that never begin
-    interval: 5m
-    input_series:
-      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="stopped",node_id="1"}', values: '60x330' }
-      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="well",node_id="1"}', values: '60x280 84000x49' }
-      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="well",node_id="2"}', values: '0x330' }
-      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="never",node_id="1"}', values: '0x330' }
-    alert_rule_test:
-      - { eval_time: 25h, alertname: ConcordatBackupOld, exp_alerts: [] }
-      - { eval_time: 25h, alertname: ConcordatBackupMissing, exp_alerts: [] }
-      - eval_time: 27h
-        alertname: ConcordatBackupOld
-        exp_alerts:
-          - exp_labels: { severity: warning, namespace: stopped }
-            exp_annotations:
-              summary: The newest backup is too old
-              description: Scheduled backups are failing, hanging or not starting. Check the newest backup job.
-              runbook: docs/operate/alerts.md#concordatbackupold
-      - eval_time: 27h
-        alertname: ConcordatBackupMissing
-        exp_alerts:
-          - exp_labels: { severity: warning, namespace: never }
-            exp_annotations:
-              summary: The cluster has never been backed up
-              description: No node has a record of a backup of this cluster. Schedule backups, or find out why they fail.
-              runbook: docs/operate/alerts.md#concordatbackupmissing
   - name: a gateway's disk
     interval: 1m
     input_series:
@@ -704,35 +679,6 @@ tests:
               summary: Gateways are too old for a cluster with regions
               description: The nodes refuse 2 gateways, and name them in their logs. Upgrade these gateways.
               runbook: docs/operate/alerts.md#concordatgatewaytooold
-  - name: one job has all nodes, and the backups of main do not hide that other cells have none
-    interval: 5m
-    input_series:
-      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="1",cell="main/1"}', values: '1x340' }
-      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="n",job="all",node_id="1"}', values: '1+300x340' }
-      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="2",cell="eu/1"}', values: '1x340' }
-      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="n",job="all",node_id="2"}', values: '1x340' }
-      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="3",cell="us/1"}', values: '1x340' }
-      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="n",job="all",node_id="3"}', values: '0x340' }
-      - { series: 'concordat_cell_info{namespace="n",job="all",node_id="4",cell="main/1"}', values: '1x340' }
-      - { series: 'concordat_ordering_last_backup_timestamp_seconds{namespace="n",job="all",node_id="4"}', values: '0x340' }
-    alert_rule_test:
-      - { eval_time: 25h, alertname: ConcordatBackupOld, exp_alerts: [] }
-      - eval_time: 27h
-        alertname: ConcordatBackupOld
-        exp_alerts:
-          - exp_labels: { severity: warning, namespace: n, job: all, cell: eu/1 }
-            exp_annotations:
-              summary: The newest backup of cell eu/1 is too old
-              description: Scheduled backups are failing, hanging or not starting. Check the newest backup job.
-              runbook: docs/operate/alerts.md#concordatbackupold
-      - eval_time: 27h
-        alertname: ConcordatBackupMissing
-        exp_alerts:
-          - exp_labels: { severity: warning, namespace: n, job: all, cell: us/1 }
-            exp_annotations:
-              summary: The cell us/1 has never been backed up
-              description: No node has a record of a backup of this cluster. Schedule backups, or find out why they fail.
-              runbook: docs/operate/alerts.md#concordatbackupmissing
   - name: gateways tell their own region from others
     interval: 1m
     input_series:
@@ -968,3 +914,248 @@ tests:
               summary: A shard is not getting to its new cell
               description: Node 1 leads it, and has sent no data for 15 minutes. `admin health` shows what the move waits for.
               runbook: docs/operate/alerts.md#concordatmovestalled
+  - name: gateways that have never started are known by their job, and those of other software are left alone
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="chat-nodes",shard="1"}', values: '1x10' }
+      - { series: 'concordat_build_info{namespace="n",job="chat-nodes"}', values: '1x10' }
+      - { series: 'up{namespace="n",job="chat-gateways",pod="a"}', values: '0x10' }
+      - { series: 'up{namespace="n",job="concordat",pod="gateway-1"}', values: '0x10' }
+      - { series: 'concordat:expected{namespace="n",job="unscheduled-gateways"}', values: '1x10' }
+      - { series: 'up{namespace="n",job="half-gateways",pod="a"}', values: '0x10' }
+      - { series: 'up{namespace="n",job="half-gateways",pod="b"}', values: '1x10' }
+      - { series: 'concordat_build_info{namespace="n",job="half-gateways"}', values: '1x10' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="half-gateways",pod="b"}', values: '0x10' }
+      - { series: 'up{namespace="n",job="mesh-gateways",pod="a"}', values: '1 0x10' }
+      - { series: 'up{namespace="shop",job="payment-gateways",pod="a"}', values: '0x10' }
+    promql_expr_test:
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing",alertname=~"Concordat.*"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="ConcordatGatewaysSilent",job="chat-gateways"}', value: 1 }
+          - { labels: '{alertname="ConcordatGatewaysSilent",job="concordat"}', value: 1 }
+          - { labels: '{alertname="ConcordatGatewaysSilent",job="unscheduled-gateways"}', value: 1 }
+          - { labels: '{alertname="ConcordatGatewayDown",job="chat-gateways"}', value: 1 }
+          - { labels: '{alertname="ConcordatGatewayDown",job="concordat"}', value: 1 }
+          - { labels: '{alertname="ConcordatGatewayDown",job="half-gateways"}', value: 1 }
+  - name: nodes that have never started page, although another cluster works
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="a-nodes",node_id="1",shard="1"}', values: '1x10' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="a-nodes",node_id="1"}', values: '0x10' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="a-nodes",node_id="1"}', values: '0x10' }
+      - { series: 'concordat_build_info{namespace="n",job="a-nodes"}', values: '1x10' }
+      - { series: 'up{namespace="n",job="b-nodes",pod="a"}', values: '0x10' }
+      - { series: 'concordat:expected{namespace="n",job="c-nodes"}', values: '1x10' }
+    promql_expr_test:
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing",alertname=~"Concordat.*"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="ConcordatNodesSilent",job="b-nodes"}', value: 1 }
+          - { labels: '{alertname="ConcordatNodesSilent",job="c-nodes"}', value: 1 }
+  - name: a silent site of one node warns, and a dead cluster beside it pages
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="a-nodes",node_id="1",shard="1"}', values: '1x20' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="a-nodes",node_id="1"}', values: '4x3 3x20' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="a-nodes",node_id="1"}', values: '0x3 1x20' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="c-nodes",node_id="5",shard="1"}', values: '1x3 stale' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="c-nodes",node_id="5"}', values: '4x3 stale' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="c-nodes",node_id="5"}', values: '0x3 stale' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="other-nodes",node_id="1",shard="1"}', values: '1x3 stale' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="other-nodes",node_id="1"}', values: '0x3 stale' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="other-nodes",node_id="1"}', values: '0x3 stale' }
+    promql_expr_test:
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing",alertname=~"Concordat.*"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="ConcordatNodeAway",job="a-nodes"}', value: 1 }
+          - { labels: '{alertname="ConcordatSomeNodesSilent",job="c-nodes"}', value: 1 }
+          - { labels: '{alertname="ConcordatNodesSilent",job="other-nodes"}', value: 1 }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: ConcordatSomeNodesSilent
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: c-nodes }
+            exp_annotations:
+              summary: No ordering node of c-nodes reports metrics
+              description: The cluster's other nodes can keep the quorum. One more failure may cause an outage.
+              runbook: docs/operate/alerts.md#concordatsomenodessilent
+  - name: the Prometheus of that site only warns too
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="c-nodes",node_id="5",shard="1"}', values: '1x3 stale' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="c-nodes",node_id="5"}', values: '4x3 stale' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="c-nodes",node_id="5"}', values: '0x3 stale' }
+    promql_expr_test:
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing",alertname=~"Concordat.*"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="ConcordatSomeNodesSilent",job="c-nodes"}', value: 1 }
+  - name: sites that are all silent page
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="a-nodes",node_id="1",shard="1"}', values: '1x3 stale' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="a-nodes",node_id="1"}', values: '2x3 stale' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="a-nodes",node_id="1"}', values: '0x3 stale' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="b-nodes",node_id="2",shard="1"}', values: '1x3 stale' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="b-nodes",node_id="2"}', values: '2x3 stale' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="b-nodes",node_id="2"}', values: '0x3 stale' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="c-nodes",node_id="3",shard="1"}', values: '1x3 stale' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="c-nodes",node_id="3"}', values: '2x3 stale' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="c-nodes",node_id="3"}', values: '0x3 stale' }
+    promql_expr_test:
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing",alertname=~"Concordat.*"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="ConcordatNodesSilent",job="a-nodes"}', value: 1 }
+          - { labels: '{alertname="ConcordatNodesSilent",job="b-nodes"}', value: 1 }
+          - { labels: '{alertname="ConcordatNodesSilent",job="c-nodes"}', value: 1 }
+  - name: the last node of a release is no minority
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="nodes",node_id="1",shard="1"}', values: '1x3 stale' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="nodes",node_id="1"}', values: '2x3 stale' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="nodes",node_id="1"}', values: '0x3 stale' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="nodes",node_id="2",shard="1"}', values: '1x3 stale' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="nodes",node_id="2"}', values: '2x3 stale' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="nodes",node_id="2"}', values: '0x3 stale' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="nodes",node_id="3",shard="1"}', values: '1x3 0 0 stale' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="nodes",node_id="3"}', values: '2x3 0 0 stale' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="nodes",node_id="3"}', values: '0x3 2 2 stale' }
+    promql_expr_test:
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing",alertname=~"Concordat.*"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="ConcordatNodesSilent",job="nodes"}', value: 1 }
+  - name: a whole cell is no minority
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="eu-nodes",node_id="4",shard="1"}', values: '1x3 stale' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="eu-nodes",node_id="4"}', values: '8x3 stale' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="eu-nodes",node_id="4"}', values: '0x3 stale' }
+      - { series: 'concordat_cell_info{namespace="n",job="eu-nodes",node_id="4",cell="eu/1"}', values: '1x3 stale' }
+    promql_expr_test:
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing",alertname=~"Concordat.*"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="ConcordatNodesSilent",job="eu-nodes"}', value: 1 }
+  - name: a cut-off site of one node warns until its gateways lose the quorum
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="c-nodes",node_id="5",shard="1"}', values: '1x3 0x20' }
+      - { series: 'concordat_raft_peers_reachable{namespace="n",job="c-nodes",node_id="5"}', values: '4x3 0x20' }
+      - { series: 'concordat_raft_peers_away{namespace="n",job="c-nodes",node_id="5"}', values: '0x3 4x20' }
+      - { series: 'concordat_raft_leader_node_id{namespace="n",job="c-nodes",node_id="5",shard="1"}', values: '1x3 0x20' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="c-gateways",shard="1"}', values: '1x10 3x10' }
+    promql_expr_test:
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing",alertname=~"Concordat.*"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="ConcordatNodeCutOff",job="c-nodes"}', value: 1 }
+          - { labels: '{alertname="ConcordatNodeAway",job="c-nodes"}', value: 1 }
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing",alertname=~"Concordat.*"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="ConcordatQuorumLost",job="c-nodes"}', value: 1 }
+          - { labels: '{alertname="ConcordatNoLeader",job="c-nodes"}', value: 1 }
+          - { labels: '{alertname="ConcordatNodeAway",job="c-nodes"}', value: 1 }
+          - { labels: '{alertname="ConcordatGatewayUnavailable",job="c-gateways"}', value: 1 }
+  - name: failing handshakes page only where no client is served
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_groups{namespace="n",job="refusing",pod="a"}', values: '0x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="refusing",pod="a",result="done"}', values: '9x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="refusing",pod="a",result="refused"}', values: '0x40 60+60x20' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="full",pod="a"}', values: '0x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="full",pod="a",result="done"}', values: '9x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="full",pod="a",result="shed"}', values: '0x40 60+60x20' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="crowded",pod="a"}', values: '0x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="crowded",pod="a",result="done"}', values: '9x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="crowded",pod="a",result="shed"}', values: '0x40 60+60x20' }
+      - { series: 'concordat_gateway_calls_total{namespace="n",job="crowded",pod="a"}', values: '0+5x60' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="scanned",pod="a"}', values: '0x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="scanned",pod="a",result="done"}', values: '9x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="scanned",pod="a",result="refused"}', values: '0x40 60+60x20' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="scanned",pod="b"}', values: '0x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="scanned",pod="b",result="done"}', values: '9x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="scanned",pod="b",result="refused"}', values: '0x40 60+60x20' }
+      - { series: 'concordat_gateway_calls_total{namespace="n",job="scanned",pod="b"}', values: '0+1x60' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="listening",pod="a"}', values: '0x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="listening",pod="a",result="done"}', values: '9x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="listening",pod="a",result="refused"}', values: '0x40 60+60x20' }
+      - { series: 'concordat_gateway_subscriptions{namespace="n",job="listening",pod="a"}', values: '1x60' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="probed",pod="a"}', values: '0x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="probed",pod="a",result="done"}', values: '9x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="probed",pod="a",result="refused"}', values: '0+30x60' }
+      - { series: 'concordat_gateway_calls_total{namespace="n",job="probed",pod="a"}', values: '0+1x60' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="probed-idle",pod="a"}', values: '0x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="probed-idle",pod="a",result="done"}', values: '9x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="probed-idle",pod="a",result="refused"}', values: '0+30x60' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="burst",pod="a"}', values: '0x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="burst",pod="a",result="done"}', values: '9x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="burst",pod="a",result="refused"}', values: '0x45 900x15' }
+    promql_expr_test:
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing",alertname=~".*(Connect|Handshakes).*"})
+        eval_time: 57m
+        exp_samples:
+          - { labels: '{alertname="ConcordatClientsCannotConnect",job="refusing"}', value: 1 }
+          - { labels: '{alertname="ConcordatClientsCannotConnect",job="full"}', value: 1 }
+          - { labels: '{alertname="ConcordatConnectionsShed",job="full"}', value: 1 }
+          - { labels: '{alertname="ConcordatConnectionsShed",job="crowded"}', value: 1 }
+          - { labels: '{alertname="ConcordatHandshakesFail",job="refusing"}', value: 1 }
+          - { labels: '{alertname="ConcordatHandshakesFail",job="scanned"}', value: 1 }
+          - { labels: '{alertname="ConcordatHandshakesFail",job="listening"}', value: 1 }
+          - { labels: '{alertname="ConcordatHandshakesFail",job="probed-idle"}', value: 1 }
+  - name: the texts of the alerts about handshakes
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_groups{namespace="n",job="g",pod="a"}', values: '0x20' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="g",pod="a",result="done"}', values: '9x20' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="g",pod="a",result="shed"}', values: '0+9x20' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="g",pod="a",result="refused"}', values: '0+9x20' }
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: ConcordatClientsCannotConnect
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: g }
+            exp_annotations:
+              summary: Clients cannot connect to the gateways of g
+              description: TLS handshakes fail, and no client is served. Check the certificates and the limit on open files.
+              runbook: docs/operate/alerts.md#concordatclientscannotconnect
+      - eval_time: 15m
+        alertname: ConcordatHandshakesFail
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: g, pod: a }
+            exp_annotations:
+              summary: Most TLS handshakes with gateway a fail
+              description: Either clients and the gateway do not accept each other's certificates, or somebody probes the port.
+              runbook: docs/operate/alerts.md#concordathandshakesfail
+      - eval_time: 15m
+        alertname: ConcordatConnectionsShed
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, job: g, pod: a }
+            exp_annotations:
+              summary: a closes new connections
+              description: The process is near its limit on open files. Connections that are already open keep working.
+              runbook: docs/operate/alerts.md#concordatconnectionsshed
+  - name: a certificate pages six hours before its expiry, and after it
+    interval: 1m
+    input_series:
+      - { series: 'concordat_tls_certificate_expiry_timestamp_seconds{namespace="n",pod="a",use="public"}', values: '60x10' }
+      - { series: 'concordat_tls_certificate_expiry_timestamp_seconds{namespace="n",pod="b",use="internal"}', values: '18000x10' }
+      - { series: 'concordat_tls_certificate_expiry_timestamp_seconds{namespace="n",pod="c",use="public"}', values: '25200x10' }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: ConcordatCertificateExpiryImminent
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, pod: a, use: public }
+            exp_annotations:
+              summary: The public certificate of a has expired
+              description: Renew it now. Nobody can connect to a process whose certificate has expired.
+              runbook: docs/operate/alerts.md#concordatcertificateexpiryimminent
+          - exp_labels: { severity: critical, namespace: n, pod: b, use: internal }
+            exp_annotations:
+              summary: The internal certificate of b expires within six hours
+              description: Renew it now. Nobody can connect to a process whose certificate has expired.
+              runbook: docs/operate/alerts.md#concordatcertificateexpiryimminent

@@ -14,7 +14,7 @@ SITES = {"values-ship": 45, "boat": 365}
 # Releases whose nodes are not in main/1: their cell, and the shards that their job adds.
 CELLS = {"values-region": ("eu/1", 4), "second-cell": ("main/2", 2), "restored-cell": ("eu/1", None)}
 # Releases whose `helm test` uses the public address, and the credentials and CAs that it needs there.
-PUBLIC_TESTS = {"all-on": {"token"}, "recovered": {"tls"}, "shore": {"token", "public-ca"}}
+PUBLIC_TESTS = {"all-on": {"token"}, "recovered": {"tls"}, "shore": {"token", "public-ca"}, "browsers": {"token"}}
 
 
 def check(condition, message):
@@ -232,11 +232,11 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
 
     # `helm test` is there wherever there are gateways and a certificate for it.
     tests = [o for o in objects if o["metadata"].get("annotations", {}).get("helm.sh/hook") == "test"]
-    expected = 0 if name in ("nodes-only", "given-secrets", "boat") else 2 if name in PUBLIC_TESTS else 1
+    expected = 0 if name in ("nodes-only", "given-secrets", "boat") else 2 if name in PUBLIC_TESTS and name != "browsers" else 1
     check(len(tests) == expected, at + "pods of helm test")
     for pod in named(tests, "Pod", "-test-public"):
         container = pod["spec"]["containers"][0]
-        check("https://mls.example" in container["command"], at + "helm test does not use the public address")
+        check(("https://chat.example.org" if name == "browsers" else "https://mls.example") in container["command"], at + "helm test does not use the public address")
         mounted = {mount["name"] for mount in container["volumeMounts"]} - {"tmp", "ca-bundle", "crl"}
         check(mounted == PUBLIC_TESTS[name], at + f"the test of the public address mounts {mounted}")
     for pod in named(tests, "Pod", "-test-commit"):
@@ -251,6 +251,21 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
     for pod in tests:
         command = pod["spec"]["containers"][0]["command"]
         check(command[0] == "mls-client" and "check" in command, at + f"helm test says {command}")
+
+    # The manual's example gives browsers a certificate that they trust, tokens and CORS. Its test trusts what they do.
+    if name == "browsers":
+        here = pathlib.Path(__file__).parent
+        example = (here / "good/browsers.yaml").read_text().split("\n", 2)[2]
+        check(example in (here / "../../docs/operate/install.md").read_text(), at + "the manual has another example")
+        spec = named(objects, "StatefulSet", "-gateway")[0]["spec"]["template"]["spec"]
+        environment = {e["name"]: e["value"] for e in spec["containers"][0]["env"]}
+        volumes = {volume["name"]: volume for volume in spec["volumes"]}
+        mounted = {mount["mountPath"]: volumes.get(mount["name"]) for mount in spec["containers"][0]["volumeMounts"]}
+        for variable, source in {"CLIENT_TLS_CERT": "chat-tls", "CLIENT_TLS_KEY": "chat-tls", "TOKEN_KEYS": "token-keys"}.items():
+            check(source in str(mounted[environment[f"CONCORDAT_{variable}"].rsplit("/", 1)[0]]), at + f"{variable} is not from {source}")
+        said = tomllib.loads(named(objects, "ConfigMap", "-gateway")[0]["data"]["settings.toml"])
+        check(said["allow_origin"] == ["https://app.example.org"], at + f"the settings are {said}")
+        check(all(e["name"] != "CONCORDAT_CA" for e in tests[0]["spec"]["containers"][0]["env"]), at + "helm test trusts only the cluster's CA")
 
     # The autoscaler decides how many gateways there are, or the values do.
     for owner in named(objects, "StatefulSet", "-gateway"):
@@ -321,6 +336,9 @@ for path in sorted(pathlib.Path(sys.argv[1]).glob("*.*.yaml")):
         check(len(scraped) == (1 if is_site else 2), at + f"{len(scraped)} services are scraped")
     check(len(monitors) == (name in ("all-on", "boat")), at + "service monitors")
     for o in objects:
+        if o["kind"] == "PrometheusRule" and monitors:
+            jobs = {(rule["record"], rule["labels"]["namespace"], rule["labels"]["job"]) for rule in o["spec"]["groups"].pop()["rules"]}
+            check(jobs == {("concordat:expected", "prod", service["metadata"]["name"]) for service in scraped}, at + f"{jobs} are expected")
         if o["kind"] == "PrometheusRule" and is_site:
             expected = [group for group in alerts["groups"] if group["name"] != "concordat-ordering"]
             check(o["spec"]["groups"] == expected, at + "a site does not have exactly the alerts of gateways")

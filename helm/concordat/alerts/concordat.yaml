@@ -2,24 +2,88 @@
 # the same namespace. With regions, a job can be one release or all of them. The metrics about cells exist only in a cluster that has a
 # catalogue. Rules use their label `cell`, because Prometheus often sets `region` itself.
 groups:
+  - name: concordat-targets
+    rules:
+      # A process that does not answer is recognized by the name of its job. Jobs of other software are left out: those in other
+      # namespaces, and those that answer with other metrics. The chart records concordat:expected for the jobs of its release.
+      - record: concordat:up
+        expr: |
+          up{job=~"(.*-)?(nodes|gateways)|concordat"}
+            and on (namespace) (present_over_time(concordat_build_info[1d]) or up{job=~".*concordat.*"} or concordat:expected)
+            unless on (namespace, job) (max_over_time(up{job=~"(.*-)?(nodes|gateways)|concordat"}[1d]) == 1
+              unless on (namespace, job) present_over_time(concordat_build_info[1d]))
+      - record: concordat:nodes:up
+        expr: concordat:up{job=~"(.*-)?nodes"} or concordat:up{job="concordat",pod=~".*node.*"}
+      - record: concordat:gateways:up
+        expr: concordat:up{job=~"(.*-)?gateways"} or concordat:up{job="concordat",pod=~".*gateway.*"}
+      # The jobs of disconnected sites, which are remembered for as long as they have targets.
+      - record: concordat:sites
+        expr: |
+          group by (namespace, job) (present_over_time(concordat_gateway_line_up[1d])
+            or (present_over_time(concordat:sites[1d]) and on (namespace, job) up unless on (namespace, job) concordat_gateway_groups))
   - name: concordat-ordering
     rules:
-      - alert: ConcordatNodesSilent
-        # Fires for each cluster that reported within the last day, or if none did. Disconnected sites have no nodes and are excluded.
+      - record: concordat:nodes:silent
         expr: |
-          group by (namespace, job) (present_over_time(concordat_raft_has_quorum[1d])) unless group by (namespace, job) (concordat_raft_has_quorum)
-            or (absent_over_time(concordat_raft_has_quorum[1d]) unless on () present_over_time(concordat_gateway_line_up[1d]))
+          group by (namespace, job) (present_over_time(concordat_raft_has_quorum[1d]) or concordat:nodes:up or concordat:expected{job=~".*-nodes"})
+            unless on (namespace, job) concordat_raft_has_quorum
+      # The share of a cluster's nodes that is in a job, which is remembered while the job is silent. It is unknown with regions, where
+      # the reachable peers include those of other cells.
+      - record: concordat:nodes:share
+        expr: |
+          (
+            count by (namespace, job) (concordat:nodes:up)
+              > count by (namespace, job) (group by (namespace, job, node_id) (present_over_time(concordat_raft_has_quorum[1h])))
+              or count by (namespace, job) (group by (namespace, job, node_id) (present_over_time(concordat_raft_has_quorum[1h])))
+          ) / max by (namespace, job) (1 + concordat_raft_peers_reachable + concordat_raft_peers_away)
+            and on (namespace, job) concordat_raft_has_quorum unless on (namespace, job) concordat_cell_info
+            or (last_over_time(concordat:nodes:share[1d]) and on (namespace, job) concordat:nodes:silent)
+      # Shards that work in a namespace: all of its ordinary gateways reach a quorum, or nodes that miss a peer still have one.
+      - record: concordat:shards:working
+        expr: |
+          group by (namespace, shard) (
+            max by (namespace, shard) (concordat_gateway_shard_mode unless on (namespace, job, instance, pod) concordat_gateway_line_up) == 1
+              or (concordat_raft_has_quorum == 1 and on (namespace, job, node_id) concordat_raft_peers_away > 0))
+      # Shards that work without this job, which is a minority of a cluster that spans several sites.
+      - record: concordat:shards:working_elsewhere
+        expr: |
+          group by (namespace, job, shard) (concordat_raft_has_quorum
+            and on (namespace, job) concordat:nodes:share < 0.5 and on (namespace, shard) concordat:shards:working)
+      # Silent jobs that the cluster can do without. Either it is seen to work, or the job is a minority and no other is silent, which is
+      # all that the Prometheus of one site can know.
+      - record: concordat:nodes:dispensable
+        expr: |
+          (concordat:nodes:silent unless on (namespace, job) concordat:nodes:share >= 0.5) and (
+            (concordat:nodes:silent and on () (concordat_raft_has_quorum == 1 and on (namespace, job, node_id) concordat_raft_peers_away > 0))
+              or (concordat:nodes:silent and on (namespace)
+                max by (namespace) (concordat_gateway_shard_mode unless on (namespace, job, instance, pod) concordat_gateway_line_up) == 1)
+              or (concordat:nodes:share < 0.5 and on () count(concordat:nodes:silent) == 1)
+          )
+      - alert: ConcordatNodesSilent
+        # Also fires if no job of nodes is known at all. Disconnected sites have no nodes and are excluded.
+        expr: |
+          concordat:nodes:silent unless concordat:nodes:dispensable
+            or (absent_over_time(concordat_raft_has_quorum[1d]) unless on () (concordat:sites or concordat:nodes:silent))
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: No ordering node{{ with $labels.job }} of {{ . }}{{ end }} reports metrics
           description: The nodes are down or are not being scraped. Check the pods first, then the monitoring setup.
           runbook: docs/operate/alerts.md#concordatnodessilent
+      - alert: ConcordatSomeNodesSilent
+        expr: concordat:nodes:dispensable
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: No ordering node of {{ $labels.job }} reports metrics
+          description: The cluster's other nodes can keep the quorum. One more failure may cause an outage.
+          runbook: docs/operate/alerts.md#concordatsomenodessilent
       - alert: ConcordatQuorumLost
         # Only main/1 votes in shard 0. Another cell that does not reach it raises ConcordatRegionCutOff.
         expr: |
           max by (namespace, job, shard) (concordat_raft_has_quorum
             unless (concordat_raft_has_quorum{shard="0"} and on (namespace, job, node_id) concordat_cell_info{cell!="main/1"})) == 0
+            unless concordat:shards:working_elsewhere
         for: 15s
         labels: { severity: critical }
         annotations:
@@ -30,6 +94,7 @@ groups:
         expr: |
           max by (namespace, job, shard) (concordat_raft_leader_node_id
             unless (concordat_raft_leader_node_id{shard="0"} and on (namespace, job, node_id) concordat_cell_info{cell!="main/1"})) == 0
+            unless concordat:shards:working_elsewhere
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -39,7 +104,8 @@ groups:
       - alert: ConcordatNodeCutOff
         # In shard 0, a node outside main/1 is left out unless another node of its cell has the quorum.
         expr: |
-          concordat_raft_has_quorum == 0 and on (namespace, job, shard) max by (namespace, job, shard) (concordat_raft_has_quorum) == 1
+          concordat_raft_has_quorum == 0
+            and on (namespace, job, shard) (max by (namespace, job, shard) (concordat_raft_has_quorum) == 1 or concordat:shards:working_elsewhere)
             unless (concordat_raft_has_quorum{shard="0"} and on (namespace, job, node_id) (concordat_cell_info{cell!="main/1"}
               unless on (namespace, job, cell) (concordat_cell_info and on (namespace, job, node_id) concordat_raft_has_quorum{shard="0"} == 1)))
         for: 2m
@@ -220,8 +286,9 @@ groups:
       - alert: ConcordatGatewaysSilent
         # A Prometheus that scrapes nodes is not at a disconnected site, and cannot tell its silence from a cut uplink.
         expr: |
-          group by (namespace, job) (present_over_time(concordat_gateway_groups[1d])) unless group by (namespace, job) (concordat_gateway_groups)
-            unless (group by (namespace, job) (present_over_time(concordat_gateway_line_up[1d])) and on () concordat_raft_has_quorum)
+          group by (namespace, job) (present_over_time(concordat_gateway_groups[1d]) or concordat:gateways:up or concordat:expected{job=~".*-gateways"})
+            unless on (namespace, job) concordat_gateway_groups
+            unless (concordat:sites and on () concordat_raft_has_quorum)
         for: 3m
         labels: { severity: critical }
         annotations:
@@ -230,13 +297,49 @@ groups:
           runbook: docs/operate/alerts.md#concordatgatewayssilent
       - alert: ConcordatGatewayDown
         expr: |
-          up == 0 and on (namespace, job, pod) present_over_time(concordat_gateway_groups[1d])
+          up == 0 and on (namespace, job, pod) (present_over_time(concordat_gateway_groups[1d]) or concordat:gateways:up)
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: Gateway {{ $labels.pod }} does not respond
           description: The process is down or hung. Clients that cannot change to another gateway are not served.
           runbook: docs/operate/alerts.md#concordatgatewaydown
+      - record: concordat:gateways:serving
+        expr: group by (namespace, job, pod) (rate(concordat_gateway_calls_total[5m]) > 0 or concordat_gateway_subscriptions > 0)
+      - record: concordat:gateways:refused_handshakes:rate5m
+        expr: |
+          sum by (namespace, job, pod) (rate(concordat_tls_handshakes_total{result="refused"}[5m]))
+            and on (namespace, job, pod) concordat_gateway_groups
+      # A load balancer's TCP probes count as refused too, at a steady rate.
+      - record: concordat:gateways:refused_handshakes:unusual
+        expr: concordat:gateways:refused_handshakes:rate5m > 0.05 + 2 * avg_over_time(concordat:gateways:refused_handshakes:rate5m[1d])
+      - alert: ConcordatClientsCannotConnect
+        # Anybody can fail a handshake, so this pages only while no gateway of the job serves a client. It refers to itself in order to
+        # keep firing when the refusals have become the usual rate.
+        expr: |
+          group by (namespace, job) (
+            (rate(concordat_tls_handshakes_total{result="shed"}[5m]) > 0 and on (namespace, job, pod) concordat_gateway_groups)
+              or concordat:gateways:refused_handshakes:unusual
+              or (concordat:gateways:refused_handshakes:rate5m > 0.05
+                and on (namespace, job) ALERTS{alertname="ConcordatClientsCannotConnect",alertstate="firing"})
+          ) unless on (namespace, job) concordat:gateways:serving
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: Clients cannot connect to the gateways of {{ $labels.job }}
+          description: TLS handshakes fail, and no client is served. Check the certificates and the limit on open files.
+          runbook: docs/operate/alerts.md#concordatclientscannotconnect
+      - alert: ConcordatHandshakesFail
+        expr: |
+          concordat:gateways:refused_handshakes:rate5m > 0.05
+            > sum by (namespace, job, pod) (rate(concordat_tls_handshakes_total{result="done"}[5m]))
+            unless (concordat:gateways:serving unless concordat:gateways:refused_handshakes:unusual)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Most TLS handshakes with gateway {{ $labels.pod }} fail
+          description: Either clients and the gateway do not accept each other's certificates, or somebody probes the port.
+          runbook: docs/operate/alerts.md#concordathandshakesfail
       - alert: ConcordatAllClientsRefused
         expr: |
           sum by (namespace, job, pod) (rate(concordat_gateway_access_refusals_total{why=~"unauthenticated|revocations_unknown"}[5m])) > 0.1
@@ -453,6 +556,22 @@ groups:
           summary: The certificate of {{ $labels.pod }} expires within a week
           description: It should have been renewed by now. Once it expires, peers and clients cannot connect to the process.
           runbook: docs/operate/alerts.md#concordatcertificateexpiring
+      - alert: ConcordatCertificateExpiryImminent
+        expr: concordat_tls_certificate_expiry_timestamp_seconds - time() < 6 * 3600
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The {{ $labels.use }} certificate of {{ $labels.pod }} {{ if gt $value 0.0 }}expires within six hours{{ else }}has expired{{ end }}
+          description: Renew it now. Nobody can connect to a process whose certificate has expired.
+          runbook: docs/operate/alerts.md#concordatcertificateexpiryimminent
+      - alert: ConcordatConnectionsShed
+        expr: sum by (namespace, job, pod) (rate(concordat_tls_handshakes_total{result="shed"}[5m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.pod }} closes new connections"
+          description: The process is near its limit on open files. Connections that are already open keep working.
+          runbook: docs/operate/alerts.md#concordatconnectionsshed
       - alert: ConcordatCertificateRefused
         expr: increase(concordat_tls_reloads_total{result="refused"}[1h]) > 0
         labels: { severity: warning }

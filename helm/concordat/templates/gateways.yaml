@@ -13,6 +13,7 @@
 {{- with .Values.gateways.apns }}
 {{- if and (or .secret .keyId .teamId .topic) (not (and .secret .keyId .teamId .topic)) }}{{ fail "gateways.apns needs all of secret, keyId, teamId and topic" }}{{ end }}
 {{- end }}
+{{- if and .Values.gateways.publicCertificate.secret .Values.gateways.settings.client_tls_cert }}{{ fail "gateways.publicCertificate replaces gateways.settings.client_tls_cert: set one of them" }}{{ end }}
 {{- $pushKeys := pick .Values.gateways "apns" "fcm" }}
 {{- /* Left out at its default, so that the chart also runs images that do not know the key. */}}
 {{- $region := without (list .Values.region) "main" }}
@@ -142,6 +143,9 @@ spec:
             - { name: settings, mountPath: /etc/concordat, readOnly: true }
             - { name: tmp, mountPath: /tmp }
             {{- include "concordat.tlsMount" . | nindent 12 }}
+            {{- if .Values.gateways.publicCertificate.secret }}
+            - { name: public-certificate, mountPath: /public-certificate, readOnly: true }
+            {{- end }}
             {{- if $hasTokenKeys }}
             - { name: token-keys, mountPath: /token-keys, readOnly: true }
             {{- end }}
@@ -167,6 +171,9 @@ spec:
         - name: tmp
           emptyDir: { sizeLimit: 64Mi }
         {{- include "concordat.tlsVolume" (dict "root" . "role" "gateway") | nindent 8 }}
+        {{- with .Values.gateways.publicCertificate.secret }}
+        - { name: public-certificate, secret: { secretName: {{ quote . }} } }
+        {{- end }}
         {{- with include "concordat.fileVolume" (dict "name" "token-keys" "value" "gateways.tokenKeys" "from" .Values.gateways.tokenKeys "path" "keys") }}{{ indent 8 . }}{{ end }}
         {{- with include "concordat.fileVolume" (dict "name" "site-token-keys" "value" "gateways.siteTokenKeys" "from" .Values.gateways.siteTokenKeys "path" "keys") }}{{ indent 8 . }}{{ end }}
         {{- with include "concordat.fileVolume" (dict "name" "oidc-ca" "value" "gateways.oidcCa" "from" .Values.gateways.oidcCa "path" "ca.crt") }}{{ indent 8 . }}{{ end }}
@@ -310,6 +317,10 @@ spec:
 - { name: CONCORDAT_LOG, value: {{ .Values.log | quote }} }
 {{- with include "concordat.tracingEnv" . }}{{ nindent 0 . }}{{ end }}
 {{- include "concordat.tlsEnv" . | nindent 0 }}
+{{- if .Values.gateways.publicCertificate.secret }}
+- { name: CONCORDAT_CLIENT_TLS_CERT, value: /public-certificate/tls.crt }
+- { name: CONCORDAT_CLIENT_TLS_KEY, value: /public-certificate/tls.key }
+{{- end }}
 {{- if or .Values.gateways.tokenKeys.configMap .Values.gateways.tokenKeys.secret }}
 - { name: CONCORDAT_TOKEN_KEYS, value: /token-keys/keys }
 {{- end }}

@@ -50,6 +50,9 @@ spec:
       timeouts: { request: 0s }
       {{- end }}
 {{- if ne .kind "TLSRoute" }}
+{{- if and $.Values.gateways.publicCertificate.secret (not .backendTLS.hostname) }}
+{{- fail "a route that ends TLS gets gateways.publicCertificate from the gateways: gateways.route.backendTLS has to give a hostname in it, and its CA" }}
+{{- end }}
 {{- $bundle := ternary $.Values.tls.caBundle.configMap "" (eq $.Values.tls.caBundle.key "ca.crt") }}
 {{- $ca := default $bundle .backendTLS.caConfigMap | required "a route that ends TLS has to check the gateways' certificate: gateways.route.backendTLS.caConfigMap has to name a ConfigMap with the key ca.crt" }}
 ---

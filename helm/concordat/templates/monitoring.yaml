@@ -45,6 +45,16 @@ spec:
     {{- /* Without nodes, their silence is no fault. */}}
     {{- if or $.Values.nodes.enabled (ne .name "concordat-ordering") }}{{ toYaml (list .) | nindent 4 }}{{ end }}
     {{- end }}
+    {{- if .Values.monitoring.serviceMonitor.enabled }}
+    # A pod that has no address yet is no target, so Prometheus has to be told which jobs there should be.
+    - name: concordat-release
+      rules:
+        {{- range $role := list "nodes" "gateways" }}
+        {{- if (get $.Values $role).enabled }}
+        - { record: "concordat:expected", expr: vector(1), labels: { namespace: {{ quote $.Release.Namespace }}, job: {{ $full }}-{{ $role }} } }
+        {{- end }}
+        {{- end }}
+    {{- end }}
 {{- end }}
 {{- if .Values.monitoring.dashboards.enabled }}
 ---

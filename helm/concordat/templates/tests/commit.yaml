@@ -1,5 +1,6 @@
 {{- include "concordat.defaults" . }}
-{{- if and .Values.gateways.enabled (or (ne .Values.tls.mode "secrets") .Values.tls.secrets.client) }}
+{{- /* A public certificate does not have the service's name. */}}
+{{- if and .Values.gateways.enabled (not .Values.gateways.publicCertificate.secret) (or (ne .Values.tls.mode "secrets") .Values.tls.secrets.client) }}
 {{- $gateway := printf "https://%s.%s.svc.%s:%d" (include "concordat.fullname" .) .Release.Namespace .Values.clusterDomain (int .Values.gateways.service.port) }}
 {{- $env := list (dict "name" "CONCORDAT_CHECK_ATTACHMENT" "value" (toString .Values.gateways.attachments.enabled)) }}
 # Creates a group, submits a commit, submits the same bytes again, reads the commit back, and sends a picture.

@@ -10,6 +10,8 @@
 {{- $role = "" }}
 {{- $command = concat $command (list "--token-file" "/token/token") }}
 {{- $volumes = include "concordat.fileVolume" (dict "name" "token" "from" $test.token "path" "token") }}
+{{- else if and .Values.gateways.publicCertificate.secret (not (or $test.ca.configMap $test.ca.secret)) }}
+{{- fail "with gateways.publicCertificate, gateways.publicTest needs token.secret, or a ca with both that certificate's CA and the release's" }}
 {{- else if and (eq .Values.tls.mode "secrets") (not .Values.tls.secrets.client) }}
 {{- fail "gateways.publicTest needs a credential: set gateways.publicTest.token.secret or tls.secrets.client" }}
 {{- end }}

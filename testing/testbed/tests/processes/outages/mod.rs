@@ -16,6 +16,7 @@ use testbed::{
     ship::{Ship, ShipOptions},
     wait::eventually,
 };
+use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use self::prometheus::{History, project, queries_of};
 use crate::{client, full_file_system::Tmpfs, regions::push::PushService};
@@ -58,7 +59,7 @@ impl Day {
     async fn begin(cluster: Cluster) -> Self {
         let ann = client(&cluster, "ann", 0);
         let group = ann.create_group(NewGroup::default()).await.unwrap();
-        renew_certificates(&cluster, 30).await;
+        renew_certificates(&cluster, 30 * 24).await;
         let mut day = Day { cluster, ann, group, history: History::default() };
         day.serve(OUTAGE_MINUTES).await;
         day
@@ -120,10 +121,12 @@ async fn until_all(service: &Service, metric: &str, holds: impl Fn(f64) -> bool)
     eventually(metric, TIMEOUT, all).await.unwrap();
 }
 
-async fn renew_certificates(cluster: &Cluster, days: u32) {
-    cluster.certificates().unwrap().renew(Lifetime::days(days)).await.unwrap();
+async fn renew_certificates(cluster: &Cluster, hours: u32) {
+    let mut lifetime = Lifetime::days(0);
+    lifetime.not_after += Duration::from_hours(hours.into());
+    cluster.certificates().unwrap().renew(lifetime).await.unwrap();
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
-    let is_new = |expiry: f64| ((expiry - now) / 86_400.0).round() == f64::from(days);
+    let is_new = |expiry: f64| ((expiry - now) / 3600.0).round() == f64::from(hours);
     let metric = "concordat_tls_certificate_expiry_timestamp_seconds";
     for node in cluster.nodes() {
         until_all(node.service(), metric, is_new).await;
@@ -138,6 +141,49 @@ async fn the_death_of_the_last_gateway_pages() {
     let day = Day::of(one_node(1)).await;
     day.cluster.gateways()[0].service().kill().await.unwrap();
     day.suffer("No gateway", (0, "== 0"), async {}).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_has_never_started_pages() {
+    let cluster = Cluster::prepare(one_node(1)).unwrap();
+    let node = cluster.node(1);
+    node.service().start().unwrap();
+    node.service().wait_live().await.unwrap();
+    cluster.bootstrap().await.unwrap();
+    until_all(node.service(), HAS_QUORUM, |value| value == 1.0).await;
+    let (row, mut history) = (Row::of("No gateway has ever started"), History::default());
+    history.record(&cluster, OUTAGE_MINUTES, async {}).await;
+    history.expect(row.alert, true);
+    history.expect(format!("({}) == 1", row.panel[0]), true);
+    history.check();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_is_cut_off_from_healthy_nodes_pages() {
+    let (mut options, links) = at_sites(&["a"], &["b"]);
+    options.placement.as_mut().unwrap().gateways = vec!["b".into()];
+    let day = Day::of(options).await;
+    links.split(&[&["a"], &["b"]], Cut::Stall).unwrap();
+    until_all(day.cluster.gateways()[0].service(), "concordat_gateway_shard_mode", |mode| mode == 3.0).await;
+    day.suffer("The gateways are cut off from the nodes", (0, "== 3"), async {}).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failing_handshakes_page() {
+    let day = Day::of(one_node(1)).await;
+    let gateway = day.cluster.gateways().remove(0);
+    let handshakes =
+        async || gateway.service().metrics().await.unwrap().sum("concordat_tls_handshakes_total").unwrap();
+    let attempts = async {
+        let before = handshakes().await;
+        for _ in 0..20 {
+            let mut stream = TcpStream::connect(gateway.address()).await.unwrap();
+            stream.write_all(b"a client without TLS").await.unwrap();
+        }
+        let are_counted = async || (handshakes().await >= before + 20.0).then_some(());
+        eventually("the failed handshakes", TIMEOUT, are_counted).await.unwrap();
+    };
+    day.suffer("Clients fail in the TLS handshake", (0, "> 0"), attempts).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -276,8 +322,16 @@ async fn a_full_disk_pages() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expiring_certificate_warns() {
     let day = Day::of(one_node(1)).await;
-    renew_certificates(&day.cluster, 3).await;
+    renew_certificates(&day.cluster, 3 * 24).await;
     day.suffer("A certificate expires", (0, "< 7 * 86400"), async {}).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_certificate_pages() {
+    let day = Day::of(one_node(1)).await;
+    // That is during the outage, which the history stretches from minute 70 to 140.
+    renew_certificates(&day.cluster, 2).await;
+    day.suffer("A certificate has expired", (0, "< 0"), async {}).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

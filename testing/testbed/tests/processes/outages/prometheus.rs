@@ -60,7 +60,7 @@ async fn scrape_process(service: &Service, job: &str) -> Scrape {
 
 async fn scrape(cluster: &Cluster) -> Scrape {
     let (nodes, gateways) = (cluster.nodes(), cluster.gateways());
-    let jobs = Vec::from_iter(gateways.iter().map(|gateway| format!("gateways-{}", gateway.site())));
+    let jobs = Vec::from_iter(gateways.iter().map(|gateway| format!("{}-gateways", gateway.site())));
     let nodes = nodes.iter().map(|node| (node.service(), "nodes"));
     let gateways = gateways.iter().zip(&jobs).map(|(gateway, job)| (gateway.service(), job.as_str()));
     let scrapes = nodes.chain(gateways).map(|(service, job)| scrape_process(service, job));
