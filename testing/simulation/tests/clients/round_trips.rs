@@ -36,7 +36,7 @@ fn a_gateway_that_follows_a_group_submits_in_one_round_trip() {
         let mut slow = Vec::new();
         for (group, kind, has_roles) in &groups {
             let epoch = |client: &Client| client.group(group).unwrap().epoch;
-            // The first round fetches the public state. The second has commits that follow each other at once, and the third messages.
+            // In the first round a gateway fetches the public state, and learns that the cluster has retention.
             for (round, (site, member)) in
                 (0..3).flat_map(|round| members.iter().enumerate().map(move |of| (round, of)))
             {
@@ -44,10 +44,8 @@ fn a_gateway_that_follows_a_group_submits_in_one_round_trip() {
                     sleep(Duration::from_millis(1)).await;
                 }
                 let mut sent = Duration::ZERO;
-                if round == 2 {
+                if round != 1 {
                     sent = timed(member.send(group, "hello")).await;
-                    // A client that lacks an entry before its commit reads that from a quorum afterwards.
-                    sleep(3 * ROUND_TRIP).await;
                 }
                 let took = sent.max(timed(member.update(group)).await);
                 if round > 0 && took > ROUND_TRIP.mul_f64(1.1) {
