@@ -295,6 +295,8 @@ pub(crate) const MAX_UNDECIDED_HANDSHAKES: usize = 2048;
 pub(crate) const MAX_SEEN_DECISIONS: usize = 64;
 /// Authors of late messages whom a reader waits for in a group. It reports the messages of any earlier one as missed.
 pub(crate) const MAX_AWAITED_RESENDS: usize = 256;
+/// Runs of own messages for which a client remembers whom they were written without. Older ones are merged, which can fail more resends.
+pub(crate) const MAX_LEFT_OUT_RUNS: usize = 64;
 /// Earlier proposals of the same request that a proposal to leave names. It is enough that the log has one of them.
 pub(crate) const MAX_NAMED_PROPOSALS_TO_LEAVE: usize = 16;
 /// Own removals whose verdicts a client still has to ask for, and how many of them one request names.

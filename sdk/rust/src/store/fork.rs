@@ -1,6 +1,6 @@
 //! What the file remembers of a DeMLS group beside what it remembers of every group.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
 use group_log::{EntryId, StateId};
 use serde::{Deserialize, Serialize};
@@ -95,6 +95,25 @@ pub struct ForkRecord {
     /// For each author, the last late message that this client could not decrypt, until they have sent it again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) awaited_resends: Vec<AwaitedResend>,
+    /// Whom this client's messages on branches were written without, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) left_out: Vec<LeftOut>,
+}
+
+/// Consecutive own messages, and the people whom their branch had removed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LeftOut {
+    /// The number of the first message.
+    pub(crate) first: u64,
+    /// That of the next own message for other readers, once there is one.
+    pub(crate) end: Option<u64>,
+    pub(crate) people: BTreeSet<MemberId>,
+}
+
+impl LeftOut {
+    pub(crate) fn numbers(&self) -> Range<u64> {
+        self.first..self.end.unwrap_or(u64::MAX)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -264,6 +283,7 @@ impl ForkRecord {
             unjudged,
             branch_roles,
             awaited_resends,
+            left_out: old.map(|old| old.left_out.clone()).unwrap_or_default(),
             ..ForkRecord::default()
         }
     }

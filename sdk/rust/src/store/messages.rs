@@ -1,5 +1,7 @@
 //! Decrypted application messages.
 
+use std::ops::Range;
+
 use group_log::{EntryId, GroupId, flags::Flags};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
@@ -265,6 +267,22 @@ pub(crate) fn confirm(db: &Connection, group: &GroupId, number: u64) -> Result<(
 pub(crate) fn has_resends(db: &Connection, group: &GroupId) -> Result<bool, StoreError> {
     let query = "SELECT 1 FROM messages INDEXED BY messages_to_resend WHERE group_id = ?1 AND resend";
     Ok(db.prepare_cached(query)?.exists([group.as_bytes()])?)
+}
+
+/// Whether an own message with one of these numbers is undecided, or has only late copies.
+pub(crate) fn may_resend_any(
+    db: &Connection,
+    group: &GroupId,
+    numbers: Range<u64>,
+) -> Result<bool, StoreError> {
+    let mut query = db.prepare_cached(
+        "SELECT 1 FROM messages WHERE group_id = ?1 AND seq >= ?2 AND seq < ?3 AND item IS NOT NULL AND NOT is_void AND (is_unconfirmed OR place = 1)",
+    )?;
+    Ok(query.exists(params![
+        group.as_bytes(),
+        timeline::clamp(numbers.start),
+        timeline::clamp(numbers.end)
+    ])?)
 }
 
 /// Unmarks the oldest message that is to be sent again. Returns the outbox item that repeats it.

@@ -94,7 +94,7 @@ pub use self::{
 };
 pub(crate) use self::{
     fork::{
-        Addition, AwaitedResend, BranchWelcome, Delivered, InheritedRemoval, Removal, Repairs,
+        Addition, AwaitedResend, BranchWelcome, Delivered, InheritedRemoval, LeftOut, Removal, Repairs,
         UnjudgedRemoval, Uploaded,
     },
     groups::GroupUpdate,

@@ -165,7 +165,15 @@ impl Crew<'_> {
             (&post.text, self.cast.name(post.author), self.ledger.ever_since(post.knew));
         let presence = |device| Register::Presence(self.cast.owner(device));
         let has_stayed = |device| since.has_stayed(device);
+        let own = timelines.get(&post.author).and_then(|timeline| timeline.get(text));
+        // Its author cannot send it again without somebody whom its branch had removed, and who is a member now.
+        let is_withheld = post.is_late
+            && own
+                .and_then(|item| item.failure.as_ref())
+                .is_some_and(|of| of.message.contains("written without"))
+            && post.unlisted.iter().any(|device| since.is(presence(*device), Value::Out) != Some(true));
         let must_arrive = post.is_accepted
+            && !is_withheld
             && self.ledger.in_hindsight(post.knew).is(presence(post.author), Value::In) == Some(true)
             && !self.may_be_void(post)
             && (!post.is_late || has_stayed(post.author) && timelines.contains_key(&post.author));
@@ -190,7 +198,6 @@ impl Crew<'_> {
                 faults.push(format!("secrecy: {name} was out, and has read {text} of {author}"));
             }
         }
-        let own = timelines.get(&post.author).and_then(|timeline| timeline.get(text));
         if own.is_some_and(|item| item.delivery == Delivery::Sent) && !timelines[&ANN].contains_key(text) {
             faults.push(format!("status: {author} shows {text} as sent, and Ann does not have it"));
         }

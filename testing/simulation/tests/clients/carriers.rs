@@ -372,3 +372,88 @@ fn a_new_invitation_lets_no_revoked_device_read_a_carriers_post() {
         });
     }
 }
+
+#[test]
+fn a_late_post_fails_if_a_copy_would_reach_somebody_whom_it_was_written_without() {
+    for is_back in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (_apps, [ann, eve, .., dee, _]) = set_sail(service, true, true).await;
+            service.evict(SHIP).await;
+            ann.update().await.unwrap();
+            dee.post("with Eve").await.unwrap();
+            dee.flush().await.unwrap();
+            dee.remove(&["eve"]).await.unwrap();
+            dee.post("without Eve").await.unwrap();
+            dee.flush().await.unwrap();
+            if is_back {
+                dee.invite(&["eve"]).await.unwrap();
+            }
+            service.world.wire().mend_all();
+            sleep(4 * A_WHILE).await;
+            let has_failed = dee
+                .timeline(&Page::default())
+                .unwrap()
+                .items
+                .iter()
+                .any(|item| item.text == "without Eve" && item.failure.is_some());
+            assert_eq!([shows(&ann, "with Eve"), shows(&eve, "without Eve")], [true, false]);
+            assert_eq!([shows(&ann, "without Eve"), has_failed], [!is_back, is_back]);
+        });
+    }
+}
+
+/// Ann is ashore, and the admin Dee and Eve are on the ship, whose branch loses. Fay is aboard too, and is no member.
+async fn cut_off(service: &Service) -> ([Device; 4], [Group; 4]) {
+    let mut apps = Vec::new();
+    for (name, place) in [("ann", SHORE), ("dee", SHIP), ("eve", SHIP), ("fay", SHIP)] {
+        apps.push(sign_in(service, &format!("{name};device=phone"), place).await);
+    }
+    let (members, rights) = (vec!["dee".into(), "eve".into()], Some(Rights::ADMINS_ONLY));
+    let ann = apps[0]
+        .0
+        .create(NewGroup { kind: GroupKind::Demls, members, rights, ..Default::default() })
+        .await
+        .unwrap();
+    ann.set_role("dee", Role::Admin).await.unwrap();
+    sleep(A_WHILE).await;
+    service.split(&[0, 0, 1], Some(0)).await;
+    sleep(A_WHILE).await;
+    ann.update().await.unwrap();
+    let groups = std::array::from_fn(|index| apps[index].0.handle(ann.id().clone()));
+    (apps.try_into().ok().unwrap(), groups)
+}
+
+#[test]
+fn a_removal_holds_although_its_author_goes_ashore_and_deletes_the_account_at_once() {
+    simulate_with_a_site(async |service| {
+        let (apps, [ann, dee, eve, _]) = cut_off(service).await;
+        dee.remove(&["eve"]).await.unwrap();
+        apps[1].0.stop().await;
+        *apps[1].1.site.lock() = SHORE;
+        apps[1].0.delete_account().await.unwrap();
+        service.world.wire().mend_all();
+        sleep(2 * A_WHILE).await;
+        ann.post("alone").await.unwrap();
+        sleep(A_WHILE).await;
+        assert_eq!((ann.state().unwrap().members.len(), shows(&eve, "alone")), (1, false));
+    });
+}
+
+#[test]
+fn an_invitee_whose_branch_has_lost_while_the_app_was_closed_shows_joining_until_a_member_runs() {
+    simulate_with_a_site(async |service| {
+        let (apps, [ann, dee, _, fay]) = cut_off(service).await;
+        dee.invite(&["fay"]).await.unwrap();
+        let has = |status| fay.state().is_ok_and(|state| state.status == status);
+        until("Fay joins aboard", || has(GroupStatus::Member)).await;
+        join_all(apps.iter().map(|(app, _)| app.stop())).await;
+        service.world.wire().mend_all();
+        sleep(2 * A_WHILE).await;
+        restart_at(&apps[3], SHIP).await;
+        until("Fay waits", || has(GroupStatus::Joining)).await;
+        restart_at(&apps[0], SHORE).await;
+        until("Fay is added again", || has(GroupStatus::Member)).await;
+        fay.post("hello").await.unwrap();
+        until("Ann reads Fay", || shows(&ann, "hello")).await;
+    });
+}

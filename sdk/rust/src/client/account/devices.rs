@@ -159,6 +159,8 @@ impl Account<'_> {
     }
 
     async fn delete_account(&self) -> Result<(), Error> {
+        // A gateway that reports them later would take them for those of a revoked device.
+        Box::pin(self.hand_over_undecided()).await?;
         let calls = AtomicU32::new(0);
         let delete = || {
             calls.fetch_add(1, Relaxed);

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use concordat_proto::gateway::v1::{GetHeadRequest, Mode};
+use concordat_proto::{
+    convert::LOST_WAIT,
+    gateway::v1::{GetHeadRequest, Mode},
+};
 use group_log::ChainError;
 
 use super::{GroupDriver, drive::Run};
@@ -86,7 +89,7 @@ impl GroupDriver<'_> {
                 Ok(record) if !record.takes_part() => return,
                 Ok(_) => match self.follow_once(handle, &mut backoff).await {
                     Err(Error::Call(error)) if error.branch_lost().is_some() => {
-                        Box::pin(self.wait_to_be_added()).await
+                        Box::pin(self.wait_to_be_added(error.branch_lost() == Some(LOST_WAIT))).await
                     }
                     Err(Error::Call(error)) if error.removed_at().is_some() => {
                         Box::pin(self.unless_removed(Err(error.into()))).await
@@ -127,9 +130,11 @@ impl GroupDriver<'_> {
         }
     }
 
-    /// The branch that this client was added on has lost. A Welcome usually follows within moments.
-    async fn wait_to_be_added(&self) -> Result<(), Error> {
+    /// The branch that this client was added on has lost. A Welcome usually follows within moments. If it does not, and only a member can
+    /// add this client, it stops showing that branch's state.
+    async fn wait_to_be_added(&self, needs_member: bool) -> Result<(), Error> {
         let (state, until) = (self.state(), Instant::now() + LOST_BRANCH_WAIT);
+        let lost = self.record()?.only_way_in().filter(|_| needs_member);
         if let Err(error) = self.catch_up(0).await
             && !error.is_out_of_place()
         {
@@ -141,7 +146,13 @@ impl GroupDriver<'_> {
                 return Ok(());
             }
             if timeout_at(until, changed).await.is_err() {
-                return self.catch_up_or_resync().await;
+                self.catch_up_or_resync().await?;
+                return self.with_branches(|work| {
+                    match lost.is_some() && work.record.only_way_in() == lost {
+                        true => work.leave_lost_branch(),
+                        false => Ok(()),
+                    }
+                });
             }
         }
     }

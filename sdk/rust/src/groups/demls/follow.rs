@@ -563,6 +563,7 @@ impl BranchWork<'_> {
         self.fork.forget_commits(|commit| nodes.contains_key(&commit.as_state()));
         self.fork.stable = position;
         self.fold_stable(position)?;
+        self.forget_left_out()?;
         self.conclude_forgotten_changes(&BTreeSet::new());
         if deleted > 0 {
             self.events.push(EventKind::StatesDeleted { position, deleted });

@@ -15,6 +15,7 @@ mod follow;
 mod former;
 mod history;
 mod join;
+mod left_out;
 mod moderation;
 mod names;
 mod owed;

@@ -25,6 +25,11 @@ pub(crate) fn encrypt(
     let mut opened = work.open(&current)?;
     let epoch = opened.mls().epoch().as_u64();
     let Some(index) = work.outbox.iter().position(|item| item.id == id) else { return Ok(()) };
+    if work.outbox[index].is_resend()
+        && work.withhold_resend(&work.outbox[index].clone(), &current, me.client_id())?
+    {
+        return Ok(());
+    }
     opened.set_authenticated_data(match work.outbox[index].kind {
         OutboxKind::Message => work.outbox[index].authenticated_data(),
         OutboxKind::Leave => work.authenticated_data_to_leave(current, me)?,
@@ -50,6 +55,7 @@ pub(super) fn sent(work: &mut BranchWork<'_>, id: u64, made: &Made<'_>, me: &Cli
         work.fork.note_sent(made.parent, made.id);
     }
     if item.is_said() {
+        work.note_left_out(work.fork.next_message, &made.parent)?;
         work.keep_message(made, item.body.clone(), Some(id))?;
     } else if let Some(name) = SharedName::decode(&item.body).filter(|_| item.is_name()) {
         // A name that was only passed on to a new member decides nothing.
