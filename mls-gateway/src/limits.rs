@@ -171,6 +171,9 @@ pub(crate) const MERGE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Bytes of recent entries of all groups together that subscribers share.
 pub(crate) const RING_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// How long the answer to a claim waits for the cipher suite of a client without a matching KeyPackage.
+pub(crate) const EXPLANATION_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Bytes of one entry's attachments that are kept with it for validation.
 pub(crate) const RING_ATTACHMENT_BYTES_MAX: usize = RING_BYTES_PER_GROUP_MAX / 8;
 

@@ -17,13 +17,14 @@ use concordat_proto::{
 };
 use futures::future::{join_all, try_join_all};
 use group_log::{ClientId, account::Presented};
+use tokio::time::timeout;
 
 use super::Api;
 use crate::{
     cluster::Final,
     directory::SiteDirectory,
     error::GatewayError,
-    limits::CLAIM_ID_BYTES,
+    limits::{CLAIM_ID_BYTES, EXPLANATION_TIMEOUT},
     mls::{self, ParsedKeyPackage},
     quota::{Claim, ONE_TIME_RESERVE},
 };
@@ -179,18 +180,22 @@ impl Api {
         claimer: &ClientId,
         wanted: &[u32],
     ) -> Option<OtherCipherSuite> {
-        let ask = async |linearizable| {
-            let status = self.cluster.reader.key_package_status(owner, claimer, linearizable).await?;
-            Ok(status.key_packages.last().map(|info| info.cipher_suite))
+        let copied = self
+            .directory
+            .copy()
+            .and_then(|site| site.last_resorts(claimer, std::slice::from_ref(owner), |_| true)?.pop());
+        let cipher_suite = match copied {
+            Some(newest) => {
+                group_log::key_package::KeyPackage::read(&newest?.key_package).ok()?.cipher_suite.into()
+            }
+            None => {
+                let status = timeout(
+                    EXPLANATION_TIMEOUT,
+                    self.cluster.reader.key_package_status(owner, claimer, false),
+                );
+                status.await.ok()?.ok()?.key_packages.last()?.cipher_suite
+            }
         };
-        let copied = |site: &SiteDirectory| {
-            let newest = site.last_resorts(claimer, std::slice::from_ref(owner), |_| true)?.pop()?;
-            let newest =
-                newest.as_ref().and_then(|of| group_log::key_package::KeyPackage::read(&of.key_package).ok());
-            Some(newest.map(|read| read.cipher_suite.into()))
-        };
-        let cipher_suite =
-            self.directory.read(&[owner.person()], ask(true), copied, ask(false)).await.ok()??;
         (!wanted.contains(&cipher_suite))
             .then(|| OtherCipherSuite { client_id: owner.to_bytes(), cipher_suite })
     }

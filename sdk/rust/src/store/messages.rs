@@ -269,20 +269,27 @@ pub(crate) fn has_resends(db: &Connection, group: &GroupId) -> Result<bool, Stor
     Ok(db.prepare_cached(query)?.exists([group.as_bytes()])?)
 }
 
-/// Whether an own message with one of these numbers is undecided, or has only late copies.
+/// Whether an own message with one of these numbers has only late copies, or is undecided for a client that has read the log up to `seq`.
 pub(crate) fn may_resend_any(
     db: &Connection,
     group: &GroupId,
     numbers: Range<u64>,
+    seq: u64,
 ) -> Result<bool, StoreError> {
     let mut query = db.prepare_cached(
-        "SELECT 1 FROM messages WHERE group_id = ?1 AND seq >= ?2 AND seq < ?3 AND item IS NOT NULL AND NOT is_void AND (is_unconfirmed OR place = 1)",
+        "SELECT 1 FROM messages WHERE group_id = ?1 AND seq >= ?2 AND seq < ?3 AND item IS NOT NULL AND NOT is_void
+         AND (is_unconfirmed OR resend OR place = 1 OR log_seq > ?4)",
     )?;
-    Ok(query.exists(params![
-        group.as_bytes(),
-        timeline::clamp(numbers.start),
-        timeline::clamp(numbers.end)
-    ])?)
+    let [first, end, seq] = [numbers.start, numbers.end, seq].map(timeline::clamp);
+    Ok(query.exists(params![group.as_bytes(), first, end, seq])?)
+}
+
+/// The number that an own message had in the outbox.
+pub(crate) fn item_of(db: &Connection, group: &GroupId, number: u64) -> Result<Option<u64>, StoreError> {
+    let mut query = db.prepare_cached("SELECT item FROM messages WHERE group_id = ?1 AND seq = ?2")?;
+    let item =
+        query.query_row(params![group.as_bytes(), signed(number)?], |row| row.get::<_, Option<Uint>>(0));
+    Ok(item.optional()?.flatten().map(u64::from))
 }
 
 /// Unmarks the oldest message that is to be sent again. Returns the outbox item that repeats it.

@@ -375,29 +375,36 @@ fn a_new_invitation_lets_no_revoked_device_read_a_carriers_post() {
 
 #[test]
 fn a_late_post_fails_if_a_copy_would_reach_somebody_whom_it_was_written_without() {
-    for is_back in [false, true] {
+    for (is_back, is_edited) in [(false, false), (true, false), (true, true)] {
         simulate_with_a_site(async |service| {
             let (_apps, [ann, eve, .., dee, _]) = set_sail(service, true, true).await;
             service.evict(SHIP).await;
             ann.update().await.unwrap();
-            dee.post("with Eve").await.unwrap();
+            let first = dee.post("with Eve").await.unwrap();
             dee.flush().await.unwrap();
             dee.remove(&["eve"]).await.unwrap();
-            dee.post("without Eve").await.unwrap();
+            let second = dee.post("without Eve").await.unwrap();
             dee.flush().await.unwrap();
+            if is_edited {
+                dee.edit(&first, "with Eve, edited").await.unwrap();
+                dee.edit(&second, "without Eve, edited").await.unwrap();
+                dee.flush().await.unwrap();
+            }
             if is_back {
                 dee.invite(&["eve"]).await.unwrap();
             }
             service.world.wire().mend_all();
             sleep(4 * A_WHILE).await;
-            let has_failed = dee
-                .timeline(&Page::default())
-                .unwrap()
-                .items
-                .iter()
-                .any(|item| item.text == "without Eve" && item.failure.is_some());
-            assert_eq!([shows(&ann, "with Eve"), shows(&eve, "without Eve")], [true, false]);
-            assert_eq!([shows(&ann, "without Eve"), has_failed], [!is_back, is_back]);
+            let items = dee.timeline(&Page::default()).unwrap().items;
+            let has_failed =
+                |text| items.iter().find(|item| item.text.starts_with(text)).unwrap().failure.is_some();
+            assert_eq!([has_failed("with Eve"), has_failed("without Eve")], [is_edited, is_back]);
+            assert_eq!([shows(&ann, "with Eve"), shows(&ann, "without Eve")], [true, !is_back]);
+            assert!(
+                ["without Eve", "without Eve, edited", "with Eve, edited"]
+                    .iter()
+                    .all(|text| !shows(&eve, text))
+            );
         });
     }
 }

@@ -159,8 +159,12 @@ impl Account<'_> {
     }
 
     async fn delete_account(&self) -> Result<(), Error> {
-        // A gateway that reports them later would take them for those of a revoked device.
-        Box::pin(self.hand_over_undecided()).await?;
+        // A gateway that reports undecided entries later takes them for those of a revoked device. No group can prevent the deletion.
+        let groups = self.client.group_ids()?;
+        let wait = |group, retries| {
+            async move { self.client.context(retries).driver(group).wait_until_decided().await }.boxed()
+        };
+        let _ = timeout(SIGN_OUT_WAIT, Box::pin(self.change_each(&groups, REMOVALS_AT_ONCE, wait))).await;
         let calls = AtomicU32::new(0);
         let delete = || {
             calls.fetch_add(1, Relaxed);

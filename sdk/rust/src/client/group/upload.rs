@@ -82,18 +82,22 @@ impl GroupDriver<'_> {
     /// Gets this client's undecided entries into the log, as far as this gateway can. Edits and deletions do not count
     /// behind their author's removal.
     pub(crate) async fn hand_over_undecided(&self) -> Result<(), Error> {
+        if self.follows()
+            && let Err(error) = self.hand_over_last_role().await
+        {
+            tracing::debug!(%error, "the next admin is not promoted before the sign-out");
+        }
+        self.wait_until_decided().await
+    }
+
+    /// Uploads the own undecided entries, and waits while the gateway can bring them into the log.
+    pub(crate) async fn wait_until_decided(&self) -> Result<(), Error> {
         let has_own = || {
             self.with_store(|store| {
                 branch_entries::own_undecided(store.db(), self.group, 1).map(|own| !own.is_empty())
             })
         };
-        if !self.follows() {
-            return Ok(());
-        }
-        if let Err(error) = self.hand_over_last_role().await {
-            tracing::debug!(%error, "the next admin is not promoted before the sign-out");
-        }
-        if !has_own()? {
+        if !self.follows() || !has_own()? {
             return Ok(());
         }
         self.refresh().await?;

@@ -1,10 +1,14 @@
 //! People whom a branch had removed when this client wrote there. They can be members when it has to encrypt such a message again.
 //!
-//! Invariant: no copy of a message is encrypted for somebody whose removal its first copy has followed. The message fails instead.
+//! Invariant: no copy of a message is encrypted for somebody whose removal this client had read before the first copy. The message fails instead.
 
 use std::collections::BTreeSet;
 
-use group_log::{ClientId, StateId, person::person_of};
+use group_log::{
+    ClientId, StateId,
+    merge::{Act, Person},
+    person::person_of,
+};
 
 use super::work::BranchWork;
 use crate::{
@@ -14,7 +18,7 @@ use crate::{
         MemberId, MessageId,
         timeline::{Kind, Unsent},
     },
-    store::{LeftOut, OutboxItem, history, messages, timeline},
+    store::{LeftOut, OutboxItem, OutboxKind, history, messages, timeline},
 };
 
 const WHY: &str = "the message was written without somebody who is a member now, and has not reached everybody: retry it if they may read it";
@@ -35,6 +39,14 @@ impl BranchWork<'_> {
         let mut people = BTreeSet::from_iter(removals.map(|of| MemberId(person_of(&of.member.0).to_vec())));
         if !people.is_empty() {
             people = &people - &self.people_in(state)?.unwrap_or_default();
+            // Losing a device removes nobody.
+            let outlook = self.outlook()?;
+            let stays = |id: &MemberId| {
+                Person::named(&id.0)
+                    .zip(outlook.as_ref())
+                    .is_some_and(|(person, roster)| roster.holds(&Act::Invite(person)))
+            };
+            people.retain(|id| !stays(id));
         }
         let runs = &mut self.fork.left_out;
         match runs.last_mut() {
@@ -61,23 +73,29 @@ impl BranchWork<'_> {
         let Some(first) = item.first_entry().filter(|_| !self.fork.left_out.is_empty()) else {
             return Ok(false);
         };
-        let Some((rank, number)) =
-            history::find(self.db, &self.group, &MessageId::new(me.as_bytes(), &first))?
-        else {
-            return Ok(false);
-        };
         let readers = self.people_in(state)?.unwrap_or_default();
-        let is_leak = |run: &LeftOut| run.numbers().contains(&number) && !run.people.is_disjoint(&readers);
-        // A deletion reveals nothing.
-        if !self.fork.left_out.iter().any(is_leak)
-            || messages::kind(self.db, &self.group, number)? == Kind::Deletion
-        {
+        let mut runs = self.fork.left_out.iter().filter(|run| !run.people.is_disjoint(&readers));
+        let stored = history::find(self.db, &self.group, &MessageId::new(me.as_bytes(), &first))?;
+        // A message that was trimmed meanwhile may be of any run.
+        if !runs.any(|run| stored.is_none_or(|(_, number)| run.numbers().contains(&number))) {
             return Ok(false);
         }
+        if let Some((_, number)) = stored {
+            let kind = messages::kind(self.db, &self.group, number)?;
+            // A deletion reveals nothing.
+            if kind == Kind::Deletion {
+                return Ok(false);
+            }
+            let failed = messages::item_of(self.db, &self.group, number)?.map(|id| {
+                let mut failed = OutboxItem::new(id, OutboxKind::Message, item.body.clone());
+                failed.special = item.special;
+                failed
+            });
+            self.note_failed(Vec::from_iter(failed), &Unsent::Refused(WHY.into()));
+            // The text that an edit has replaced is erased already.
+            timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), kind != Kind::Edit)?;
+        }
         self.take_item(item.id);
-        let own = messages::own_at(self.db, &self.group, (rank, number))?;
-        self.note_failed(own, &Unsent::Refused(WHY.into()));
-        timeline::decided(self.db, &(&self.group).into(), timeline::clamp(number), true)?;
         Ok(true)
     }
 
@@ -85,7 +103,10 @@ impl BranchWork<'_> {
     pub(super) fn forget_left_out(&mut self) -> Result<(), Error> {
         let mut kept = Vec::new();
         for run in &self.fork.left_out {
-            kept.extend(messages::may_resend_any(self.db, &self.group, run.numbers())?.then(|| run.clone()));
+            kept.extend(
+                messages::may_resend_any(self.db, &self.group, run.numbers(), self.record.seq)?
+                    .then(|| run.clone()),
+            );
         }
         self.fork.left_out = kept;
         Ok(())

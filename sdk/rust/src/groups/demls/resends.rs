@@ -5,7 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use group_log::merge::{AuthorDevice, Standing};
+use group_log::{
+    Content,
+    flags::Flags,
+    merge::{AuthorDevice, Standing},
+};
 
 use super::{history::Recorded, process::Made, standing::includes, work::BranchWork};
 use crate::{
@@ -46,7 +50,10 @@ impl BranchWork<'_> {
         recorded: Recorded,
     ) -> Result<(), Error> {
         let (Place::Canonical { seq } | Place::Side { seq, .. }) = made.place else { return Ok(()) };
-        if !recorded.is_late
+        let is_quiet =
+            matches!(made.content, Content::Application { message } if Flags::of(message).has(Flags::QUIET));
+        if !(recorded.is_late || is_quiet)
+            && (self.record.has_yet_to_enter_log() || made.epoch < self.record.joined_epoch)
             && counts(made, recorded)
             && self.record.status != Status::Joining
             && !self.states.contains(&made.parent)
