@@ -88,6 +88,8 @@ pub(crate) struct Row {
     /// The mean over the sites of each site's median.
     pub(crate) ordering_mean_ms: Option<f64>,
     pub(crate) delivery_mean_ms: Option<f64>,
+    /// A commit once every member has committed, so that the tree has no blank nodes.
+    pub(crate) filled_commit_bytes: Option<usize>,
 }
 
 impl Row {
@@ -362,6 +364,7 @@ pub(crate) fn sizes(rows: &[Row]) -> Table {
         "design",
         "members",
         "update B",
+        "in a filled tree B",
         "acknowledgement B",
         "with all acknowledgements B",
         "stored B",
@@ -375,6 +378,7 @@ pub(crate) fn sizes(rows: &[Row]) -> Table {
             row.design.clone(),
             row.group_size.to_string(),
             row.commit_bytes.to_string(),
+            or(row.filled_commit_bytes),
             or(row.acknowledge_bytes),
             or(row.update_in_all_bytes),
             or(row.stored_bytes),
@@ -478,13 +482,15 @@ pub(crate) fn page(report: &Report<Configuration, Row>) -> anyhow::Result<String
         rows.map(|row| (row.group_size as f64, of(row))).collect()
     };
     let bytes = |row: &Row| row.commit_bytes as f64;
+    let filled = |row: &Row| row.filled_commit_bytes.unwrap_or(0) as f64;
     let stored = |row: &Row| row.stored_bytes.unwrap_or(0) as f64;
     write!(
         text,
         "<h2>Bytes of an update by the size of the group</h2>{}",
         lines(&[
-            ("MLS commit (only one member ever commits)".into(), sizes("mls", bytes)),
-            ("DeMLS commit (the same)".into(), sizes("demls", bytes)),
+            ("MLS commit, once every member has committed".into(), sizes("mls", filled)),
+            ("DeMLS commit, the same".into(), sizes("demls", filled)),
+            ("MLS commit, if only one member ever commits".into(), sizes("mls", bytes)),
             ("DiMLS UPDATE".into(), sizes("dimls", bytes)),
             (
                 "DiMLS UPDATE with all acknowledgements".into(),

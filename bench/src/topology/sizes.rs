@@ -18,7 +18,7 @@ use openmls::prelude::{
 use openmls_rust_crypto::{OpenMlsRustCrypto, RustCrypto};
 
 use super::{dimls::UPDATES, results::Row};
-use crate::mls::{Group, Path, SUITE, credential, key_package, people};
+use crate::mls::{Filled, Group, Kind, Path, SUITE, credential, key_package, people};
 
 /// Commits that are measured in each group.
 const COMMITS: usize = 5;
@@ -35,11 +35,21 @@ pub(crate) fn run(members: usize, path: Path) -> anyhow::Result<Vec<Row>> {
     let stored_bytes = Some(Group::found(&format!("size-{members}"), members, path)?.stored_bytes());
     let (commit_bytes, [make_update_us, receive_update_us]) = measure_mls(&others, COMMITS, path)?;
     let (make_update_us, receive_update_us) = (Some(make_update_us), Some(receive_update_us));
-    let mls = Row { commit_bytes, stored_bytes, make_update_us, receive_update_us, ..row("mls") };
+    let filled =
+        |kind| anyhow::Ok(Some(Filled::new("filled", kind, members)?.update(0)?.request.message.len()));
+    let mls = Row {
+        commit_bytes,
+        filled_commit_bytes: filled(Kind::Mls)?,
+        stored_bytes,
+        make_update_us,
+        receive_update_us,
+        ..row("mls")
+    };
     let measured =
         measure_demls(members, COMMITS, path).with_context(|| format!("a DeMLS group of {members}"))?;
     let demls = Row {
         commit_bytes: measured.commit_bytes,
+        filled_commit_bytes: filled(Kind::Demls)?,
         stored_bytes: Some(measured.stored_bytes),
         client_bytes_per_commit: Some(measured.kept_bytes_per_commit as f64),
         receive_update_us: Some(measured.receive_update_us),
@@ -206,6 +216,13 @@ mod tests {
         // The epoch's name goes with every message.
         assert!(rows[1].commit_bytes > rows[0].commit_bytes);
         assert!(rows[2].update_in_all_bytes.unwrap() > rows[2].commit_bytes);
+    }
+
+    #[test]
+    fn a_commit_in_a_filled_tree_grows_by_the_same_bytes_for_each_doubling() {
+        let [a, b, c] =
+            [2, 4, 8].map(|members| run(members, Path::Real).unwrap()[0].filled_commit_bytes.unwrap());
+        assert!(b > a && (c - b).abs_diff(b - a) <= 2, "{a}, {b}, {c}");
     }
 
     #[test]
