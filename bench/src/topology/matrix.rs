@@ -15,7 +15,7 @@ type Row = (u64, Vec<String>);
 /// The first site is the home site, and each has as many members as the others.
 pub(super) fn parse(name: &str, bytes: &[u8]) -> Result<Topology, String> {
     let text = decode(bytes);
-    let tables = [b',', b';', b'\t'].map(|separator| table(&text, separator));
+    let tables = b",;\t".map(|separator| table(&text, separator));
     let (_, rows) = tables.into_iter().flatten().max_by_key(|(named, _)| *named).ok_or(EXAMPLE)?;
     let (names, rows) = (&rows[0].1[1..], &rows[1..]);
     if names.len() > SITES_MAX {
