@@ -116,13 +116,14 @@ pub(super) async fn start_at(
     let addresses = Vec::from_iter(ends.into_iter().map(|[client, _]| client));
     let clients =
         HashMap::from_iter(addresses.iter().enumerate().map(|(n, client)| (format!("n{n}"), client.clone())));
-    let (first, deadline) = (async_nats::connect(&addresses[0]).await?, Instant::now() + START_DEADLINE);
+    let deadline = Instant::now() + START_DEADLINE;
     while create_stream(&clients, &nodes).await? != addresses[0] {
         ensure!(
             Instant::now() < deadline,
             "the first server does not lead the stream after {START_DEADLINE:?}"
         );
         let preference = Bytes::from_static(br#"{"placement":{"preferred":"n0"}}"#);
+        let first = async_nats::connect(&addresses[0]).await?;
         // Fails during an election, and the loop then asks again.
         let _ = first.request(format!("$JS.API.STREAM.LEADER.STEPDOWN.{STREAM}"), preference).await;
         sleep(POLL_INTERVAL + 4 * sites.round_trip).await;
