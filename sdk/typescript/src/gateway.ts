@@ -21,7 +21,11 @@ function explainProxy(error: unknown): never {
   if (!(error instanceof ConnectError)) throw error
   // Envoy without a route answers exactly like an older gateway.
   if (error.code === Code.Unimplemented && !error.rawMessage) {
-    throw new ConnectError("the gateway does not support this call, or a proxy has no route to it: upgrade the gateway, or check the route", error.code, error.metadata)
+    throw new ConnectError(
+      "the gateway does not support this call, or a proxy has no route to it: upgrade the gateway, or check the route",
+      error.code,
+      error.metadata,
+    )
   }
   if (!/^(HTTP \d+$|unsupported content type)/.test(error.rawMessage)) throw error
   const code = error.code === Code.Unauthenticated || error.code === Code.PermissionDenied ? error.code : Code.Unavailable
