@@ -65,7 +65,7 @@ pub(super) struct Claimed {
     suite: Ciphersuite,
     pub(super) key_packages: BTreeMap<MemberId, Vec<u8>>,
     /// The suites of the clients that have only KeyPackages of another one, according to the gateway.
-    other_suites: BTreeMap<MemberId, u16>,
+    other_suites: Vec<(MemberId, u16)>,
 }
 
 impl Claimed {
@@ -75,7 +75,9 @@ impl Claimed {
     }
 
     pub(super) fn why_none(&self, client: &MemberId) -> Error {
-        let Some(theirs) = self.other_suites.get(client) else { return no_key_package() };
+        let Some((_, theirs)) = self.other_suites.iter().find(|(id, _)| id == client) else {
+            return no_key_package();
+        };
         let [theirs, ours] = [*theirs, self.suite.into()].map(public_group::Suite::describe);
         let message = format!(
             "the group has the cipher suite {ours}, and the invitee has {theirs}; they need a device with {ours}"
@@ -239,7 +241,7 @@ impl KeyPackages<'_> {
         claim_id: [u8; 16],
         all: bool,
     ) -> Result<Claimed, Error> {
-        let mut claimed = Claimed { suite, key_packages: BTreeMap::new(), other_suites: BTreeMap::new() };
+        let mut claimed = Claimed { suite, key_packages: BTreeMap::new(), other_suites: Vec::new() };
         for clients in clients.chunks(CLAIM_CLIENTS) {
             // The same clients under the same id get the same answer.
             let hash = |hash: Sha256, client: &MemberId| hash.chain_update(&client.0).chain_update([0]);

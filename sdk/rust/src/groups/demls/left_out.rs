@@ -38,7 +38,7 @@ impl BranchWork<'_> {
         let removals = self.fork.removals.iter().filter(|of| branch.contains(&StateId(of.commit)));
         let mut people = BTreeSet::from_iter(removals.map(|of| MemberId(person_of(&of.member.0).to_vec())));
         if !people.is_empty() {
-            people = &people - &self.people_in(state)?.unwrap_or_default();
+            let readers = self.people_in(state)?.unwrap_or_default();
             // Losing a device removes nobody.
             let outlook = self.outlook()?;
             let stays = |id: &MemberId| {
@@ -46,7 +46,7 @@ impl BranchWork<'_> {
                     .zip(outlook.as_ref())
                     .is_some_and(|(person, roster)| roster.holds(&Act::Invite(person)))
             };
-            people.retain(|id| !stays(id));
+            people.retain(|id| !readers.contains(id) && !stays(id));
         }
         let runs = &mut self.fork.left_out;
         match runs.last_mut() {
@@ -74,7 +74,8 @@ impl BranchWork<'_> {
             return Ok(false);
         };
         let readers = self.people_in(state)?.unwrap_or_default();
-        let mut runs = self.fork.left_out.iter().filter(|run| !run.people.is_disjoint(&readers));
+        let mut runs =
+            self.fork.left_out.iter().filter(|run| run.people.iter().any(|id| readers.contains(id)));
         let stored = history::find(self.db, &self.group, &MessageId::new(me.as_bytes(), &first))?;
         // A message that was trimmed meanwhile may be of any run.
         if !runs.any(|run| stored.is_none_or(|(_, number)| run.numbers().contains(&number))) {
