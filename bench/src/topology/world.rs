@@ -214,7 +214,7 @@ pub(crate) fn delivery_floor_of(topology: &Topology) -> Duration {
     topology.mean(one_way) + topology.majority(&topology.home, &topology.voters()) + last.unwrap_or_default()
 }
 
-/// A turn that is so long that whoever has it can learn of it, ask, and be answered.
+/// The length of a turn: enough for the farthest member to receive the previous commit and submit its own.
 pub(crate) fn turn_of(topology: &Topology, sync: Duration) -> Duration {
     (slowest_of(topology) + sync) * 2 + TURN_SLACK
 }
