@@ -10,7 +10,7 @@ use mls_client::{
     Rights, Role,
     app::{App, Delivery, Group, GroupKind, GroupStatus, Invitations, NewGroup, Page},
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     support::{FaultyTransport, Service, simulate_with_a_site, until},
@@ -444,6 +444,33 @@ fn a_removal_holds_although_its_author_goes_ashore_and_deletes_the_account_at_on
         sleep(A_WHILE).await;
         assert_eq!((ann.state().unwrap().members.len(), shows(&eve, "alone")), (1, false));
     });
+}
+
+#[test]
+fn an_account_is_not_deleted_while_that_would_lose_a_removal_unless_the_group_is_forgotten() {
+    for forgets in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (apps, [ann, eve, .., dee, _]) = set_sail(service, true, true).await;
+            dee.remove(&["eve"]).await.unwrap();
+            let app = &apps[4].0;
+            app.stop().await;
+            *apps[4].1.site.lock() = SHORE;
+            assert!(app.delete_account().await.unwrap_err().is_temporary);
+            if forgets {
+                // The request stays stored.
+                _ = timeout(A_WHILE, dee.leave()).await;
+                dee.forget().await.unwrap();
+                return app.delete_account().await.unwrap();
+            }
+            service.world.wire().mend_all();
+            sleep(2 * A_WHILE).await;
+            app.delete_account().await.unwrap();
+            ann.post("without Eve").await.unwrap();
+            sleep(A_WHILE).await;
+            assert!(!shows(&eve, "without Eve"));
+            assert_eq!(eve.state().unwrap().status, GroupStatus::Removed);
+        });
+    }
 }
 
 #[test]

@@ -2,17 +2,20 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use concordat_proto::gateway::v1::{
-    DeleteAccountRequest, GetAccountRequest, GetAccountResponse, ReadRecordsRequest,
+use concordat_proto::{
+    gateway::v1::{DeleteAccountRequest, GetAccountRequest, GetAccountResponse, ReadRecordsRequest},
+    log::v1::Reason,
 };
 use futures::FutureExt;
 use group_log::{
     ClientId, GroupId,
     account_records::{MAX_SIGNED_OUT_ENTRIES, SIGNED_OUT_KEY, with_entries},
 };
+use tonic::Code;
 
 use super::Account;
 use crate::{
+    AnyGroupId,
     client::{Client, Retries, Scope},
     error::Error,
     groups::dimls::Records,
@@ -20,7 +23,11 @@ use crate::{
     limits::SIGN_OUT_WAIT,
     model::{CallError, StoreError},
     runtime::timeout,
-    store::{account, branch_entries, groups, intents},
+    store::{
+        account,
+        branch_entries::{self, Undecided},
+        groups, intents,
+    },
 };
 
 /// The number of groups that a revoked device is removed from concurrently.
@@ -120,13 +127,17 @@ impl Account<'_> {
         }
     }
 
+    /// The first `max` own entries that are undecided, and the last arrival among those that another gateway has accepted.
+    fn own_undecided(&self, group: &GroupId, max: usize) -> Result<(Vec<Undecided>, Option<u64>), Error> {
+        let own = self.with_store(|store| branch_entries::own_undecided(store.db(), group, max))?;
+        Ok((own, self.driver(group).record().ok().and_then(|record| record.fork?.moved_up_to)))
+    }
+
     /// Lists the own entries that are still undecided. The gateway that reports them would otherwise take this device for a revoked one.
     async fn list_undecided(&self, groups: &[GroupId]) -> Result<(), Error> {
         let (mut entries, mut has_moved) = (Vec::new(), false);
         for group in groups {
-            let room = MAX_SIGNED_OUT_ENTRIES - entries.len();
-            let own = self.with_store(|store| branch_entries::own_undecided(store.db(), group, room))?;
-            let moved = self.driver(group).record().ok().and_then(|record| record.fork?.moved_up_to);
+            let (own, moved) = self.own_undecided(group, MAX_SIGNED_OUT_ENTRIES - entries.len())?;
             has_moved |= own.first().is_some_and(|first| Some(first.arrival) <= moved);
             entries.extend(own.iter().map(|entry| entry.id));
         }
@@ -159,12 +170,22 @@ impl Account<'_> {
     }
 
     async fn delete_account(&self) -> Result<(), Error> {
-        // A gateway that reports undecided entries later takes them for those of a revoked device. No group can prevent the deletion.
+        // A gateway that reports undecided entries later takes them for those of a revoked device.
         let groups = self.client.group_ids()?;
         let wait = |group, retries| {
             async move { self.client.context(retries).driver(group).wait_until_decided().await }.boxed()
         };
         let _ = timeout(SIGN_OUT_WAIT, Box::pin(self.change_each(&groups, REMOVALS_AT_ONCE, wait))).await;
+        for group in &groups {
+            let (own, moved) = self.own_undecided(group, MAX_SIGNED_OUT_ENTRIES)?;
+            if own.iter().any(|entry| entry.is_commit && Some(entry.arrival) <= moved) {
+                let why = format!(
+                    "changes made at another gateway would be lost: try again later, or leave and forget group {}",
+                    AnyGroupId::from(group)
+                );
+                return Err(CallError::refused(Code::Unavailable, Reason::NoQuorum, why).into());
+            }
+        }
         let calls = AtomicU32::new(0);
         let delete = || {
             calls.fetch_add(1, Relaxed);
