@@ -6,7 +6,7 @@ import { Host } from "./core/host.js"
 import { loadPacked } from "./core/packed.js"
 import { type Shared, share } from "./core/tabs.js"
 import { requireSecureContext } from "./error.js"
-import { credentials, identify } from "./gateway.js"
+import { checkingRoute, credentials, fetchGrpc, identify } from "./gateway.js"
 import { IndexedDbStore } from "./indexeddb-store.js"
 import type { ClientOptions } from "./options.js"
 import { Ownership } from "./ownership.js"
@@ -31,7 +31,7 @@ export async function connect(options: ConnectOptions): Promise<Client> {
   if (typeof state === "string") requireSecureContext("a state in IndexedDB")
   if (options.stateKey !== undefined) requireSecureContext("an encrypted state")
   if (options.engine) requireSecureContext("a client on ts-mls")
-  const transport = createGrpcWebTransport({ baseUrl: gateway, interceptors: [identify(id, token)] })
+  const transport = checkingRoute(createGrpcWebTransport({ baseUrl: gateway, interceptors: [identify(id, token)], fetch: fetchGrpc }))
   gatewayStores.set(
     transport,
     atGateway(gateway, () => credentials(id, token)),

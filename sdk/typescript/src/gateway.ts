@@ -1,5 +1,8 @@
 // The way to a gateway: who calls, and how long is waited.
-import { Code, ConnectError, type Interceptor } from "@connectrpc/connect"
+import type { DescMessage } from "@bufbuild/protobuf"
+import { Code, ConnectError, type Interceptor, type Transport } from "@connectrpc/connect"
+import { DimlsGroups } from "../gen/concordat/gateway/v1/dimls_pb.js"
+import { Gateway } from "../gen/concordat/gateway/v1/gateway_pb.js"
 import { toBytes } from "./bytes.js"
 
 /** A JWT, or a function that returns a valid one for every call. */
@@ -19,7 +22,7 @@ export async function credentials(id: string | Uint8Array, token: Token | undefi
 /** Connect gives a response that is not gRPC the message `HTTP 404`, and takes that one for a gateway that lacks the call. */
 function explainProxy(error: unknown): never {
   if (!(error instanceof ConnectError)) throw error
-  // Envoy without a route answers exactly like an older gateway.
+  // Envoy with a route for only some calls answers exactly like an older gateway.
   if (error.code === Code.Unimplemented && !error.rawMessage) {
     throw new ConnectError(
       "the gateway does not support this call, or a proxy has no route to it: upgrade the gateway, or check the route",
@@ -30,6 +33,32 @@ function explainProxy(error: unknown): never {
   if (!/^(HTTP \d+$|unsupported content type)/.test(error.rawMessage)) throw error
   const code = error.code === Code.Unauthenticated || error.code === Code.PermissionDenied ? error.code : Code.Unavailable
   throw new ConnectError(`a proxy has answered with ${error.rawMessage}, so check its route to the gateway`, code, error.metadata)
+}
+
+/** Both a gateway that lacks a call and Envoy without a route answer UNIMPLEMENTED. It counts only if a gateway answers another call. */
+export function checkingRoute(transport: Transport): Transport {
+  const check = (signal: AbortSignal | undefined, timeoutMs: number | undefined) => async (error: ConnectError) => {
+    if (error.code !== Code.Unimplemented || error.details.length > 0) throw error
+    // Every gateway of every version serves at least one of these.
+    for (const probe of [DimlsGroups.method.listDgroups, Gateway.method.getKeyPackageStatus]) {
+      const failure: ConnectError | undefined = await transport
+        .unary<DescMessage, DescMessage>(probe, signal, timeoutMs, undefined, {})
+        .then(() => undefined, ConnectError.from)
+      if (!failure || failure.details.length > 0) throw error
+    }
+    throw new ConnectError("a proxy has answered with UNIMPLEMENTED, so check its route to the gateway", Code.Unavailable)
+  }
+  return {
+    unary: (...call) => transport.unary(...call).catch(check(call[1], call[2])),
+    stream: (...call) => transport.stream(...call).catch(check(call[1], call[2])),
+  }
+}
+
+/** `fetch` for gRPC-Web. Connect would decode a web page that comes with the status 200. */
+export async function fetchGrpc(...request: Parameters<typeof fetch>): Promise<Response> {
+  const response = await fetch(...request)
+  if (response.ok && !response.headers.get("content-type")?.startsWith("application/grpc")) throw new ConnectError(`HTTP ${response.status}`)
+  return response
 }
 
 /** Names the client in every call. */

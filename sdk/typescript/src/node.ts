@@ -5,7 +5,7 @@ import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-no
 import { atGateway } from "./attachments.js"
 import { Client } from "./client.js"
 import { FileStore } from "./file-store.js"
-import { credentials, identify } from "./gateway.js"
+import { checkingRoute, credentials, identify } from "./gateway.js"
 import { sendOver } from "./http2.js"
 import type { ClientOptions } from "./options.js"
 import type { Store } from "./store.js"
@@ -39,7 +39,7 @@ export async function connect(options: ConnectOptions): Promise<Client> {
   const sessionManager = new Http2SessionManager(gateway, { pingIntervalMs: PING_MS }, gateway.startsWith("https:") ? pem(options) : {})
   // Files have their own connection, or calls would wait behind them on a slow line.
   const transfers = new Http2SessionManager(gateway, { idleConnectionTimeoutMs: 1000 }, gateway.startsWith("https:") ? pem(options) : {})
-  const transport = createGrpcTransport({ baseUrl: gateway, interceptors: [identify(id, token)], sessionManager })
+  const transport = checkingRoute(createGrpcTransport({ baseUrl: gateway, interceptors: [identify(id, token)], sessionManager }))
   gatewayStores.set(
     transport,
     atGateway(gateway, () => credentials(id, token), sendOver(transfers)),

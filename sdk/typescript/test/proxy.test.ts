@@ -1,28 +1,63 @@
 // What a proxy answers in the gateway's place.
 import assert from "node:assert/strict"
 import { once } from "node:events"
-import { createServer } from "node:http2"
-import type { AddressInfo } from "node:net"
-import { test } from "node:test"
+import { createServer as createHttp1Server } from "node:http"
+import { createServer, type OutgoingHttpHeaders } from "node:http2"
+import type { AddressInfo, Server } from "node:net"
+import { type TestContext, test } from "node:test"
 import { createClient } from "@connectrpc/connect"
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node"
+import { createGrpcWebTransport } from "@connectrpc/connect-web"
 import { Gateway } from "../gen/concordat/gateway/v1/gateway_pb.js"
 import { toConcordatError } from "../src/error.js"
-import { identify } from "../src/gateway.js"
+import { checkingRoute, fetchGrpc, identify } from "../src/gateway.js"
+
+const interceptors = [identify("ann", undefined)]
+const failure = (call: Promise<unknown>) => call.then(() => assert.fail("the call has succeeded"), toConcordatError)
+
+async function listen(t: TestContext, server: Server) {
+  await once(server.listen(0, "127.0.0.1"), "listening")
+  t.after(() => void server.close())
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+}
+
+async function behind(t: TestContext, server: Server) {
+  const baseUrl = await listen(t, server)
+  const sessionManager = new Http2SessionManager(baseUrl)
+  t.after(() => sessionManager.abort())
+  return createClient(Gateway, checkingRoute(createGrpcTransport({ baseUrl, sessionManager, interceptors })))
+}
 
 for (const status of [200, 404, 500, 502]) {
+  const answer = (_: unknown, response: { writeHead(status: number, headers: OutgoingHttpHeaders): { end(body: string): unknown } }) =>
+    response.writeHead(status, { "content-type": "text/plain" }).end("no route")
+
   test(`a proxy's ${status} is a temporary error that names the proxy`, async (t) => {
-    const proxy = createServer((_, response) => response.writeHead(status, { "content-type": "text/plain" }).end("no route")).listen(0, "127.0.0.1")
-    await once(proxy, "listening")
-    const baseUrl = `http://127.0.0.1:${(proxy.address() as AddressInfo).port}`
-    const sessionManager = new Http2SessionManager(baseUrl)
-    t.after(() => {
-      sessionManager.abort()
-      proxy.close()
-    })
-    const gateway = createClient(Gateway, createGrpcTransport({ baseUrl, sessionManager, interceptors: [identify("ann", undefined)] }))
-    const error = await gateway.getTime({}).then(() => assert.fail("the call has succeeded"), toConcordatError)
+    const error = await failure((await behind(t, createServer(answer))).getTime({}))
     assert.deepEqual([error.reason, error.isTemporary], ["UNAVAILABLE", true])
     assert.match(error.message, status === 200 ? /a proxy .*text\/plain/ : new RegExp(`a proxy .*HTTP ${status}`))
+  })
+
+  test(`a proxy's ${status} is named over gRPC-Web`, async (t) => {
+    const baseUrl = await listen(t, createHttp1Server(answer))
+    const error = await failure(createClient(Gateway, createGrpcWebTransport({ baseUrl, interceptors, fetch: fetchGrpc })).getTime({}))
+    assert.deepEqual([error.reason, error.isTemporary], ["UNAVAILABLE", true])
+    assert.match(error.message, new RegExp(`a proxy .*HTTP ${status}`))
+  })
+}
+
+for (const served of ["nothing", "ListDgroups", "GetKeyPackageStatus"]) {
+  test(`UNIMPLEMENTED is the gateway's only if one answers: ${served} is served`, async (t) => {
+    const server = createServer().on("stream", (stream, headers) => {
+      const head = { ":status": 200, "content-type": "application/grpc" }
+      if (!headers[":path"]?.endsWith(served)) return stream.resume().respond({ ...head, "grpc-status": "12" }, { endStream: true })
+      stream.resume().respond(head, { waitForTrailers: true })
+      stream.on("wantTrailers", () => stream.sendTrailers({ "grpc-status": "0" })).end(new Uint8Array(5))
+    })
+    const gateway = await behind(t, server)
+    for (const call of [() => gateway.getTime({}), () => Array.fromAsync(gateway.subscribe({}))]) {
+      const { reason, isTemporary } = await failure(call())
+      assert.deepEqual([reason, isTemporary], served === "nothing" ? ["UNAVAILABLE", true] : ["UNIMPLEMENTED", false])
+    }
   })
 }

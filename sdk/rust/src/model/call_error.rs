@@ -165,7 +165,7 @@ impl From<Status> for CallError {
             reason: facts.reason.and_then(|name| Reason::from_str_name(&format!("REASON_{name}"))),
             code: status.code(),
             message: match (status.code(), status.message()) {
-                // Envoy without a route answers exactly like an older gateway.
+                // Envoy with a route for only some calls answers exactly like an older gateway.
                 (Code::Unimplemented, "") => {
                     "the gateway does not support this call, or a proxy has no route to it: upgrade the gateway, or check the route".into()
                 }

@@ -6,11 +6,13 @@ use std::{
     task::{Context, Poll},
 };
 
+use bytes::Bytes;
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::{
-    HeaderMap, HeaderValue, Request, Response, StatusCode,
+    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri,
     header::{AUTHORIZATION, CONTENT_TYPE},
 };
+use http_body_util::Full;
 use tonic::{Code, Status, body::Body, codegen::Service};
 use zeroize::Zeroizing;
 
@@ -31,6 +33,10 @@ const READS: [&str; 11] = [
     "ReadRecords",
     "Subscribe",
 ];
+
+/// Every gateway of every version serves at least one of these calls. They change nothing, and their requests are empty.
+const PROBES: [&str; 2] =
+    ["/concordat.gateway.v1.DimlsGroups/ListDgroups", "/concordat.gateway.v1.Gateway/GetKeyPackageStatus"];
 
 /// A callback that returns the client's token (JWT). It is called before every call to the gateway, so it should keep a token until
 /// shortly before that expires. If it fails, the client behaves as if it were offline, and asks again.
@@ -101,11 +107,45 @@ impl Service<Request<Body>> for Channel {
             if let Some(token) = token {
                 request.headers_mut().insert(AUTHORIZATION, token.header().await?);
             }
-            let expects_grpc = is_grpc(request.headers());
+            if !is_grpc(request.headers()) {
+                return inner.call(request).await;
+            }
+            let headers = request.headers().clone();
             let response = inner.call(request).await?;
-            proxy_error(&response).filter(|_| expects_grpc).map_or(Ok(response), Err)
+            if is_unexplained_unimplemented(response.headers()) {
+                require_gateway(&mut inner, headers).await?;
+            }
+            proxy_error(&response).map_or(Ok(response), Err)
         })
     }
+}
+
+/// Both a gateway that lacks a call and Envoy without a route answer like this.
+fn is_unexplained_unimplemented(headers: &HeaderMap) -> bool {
+    headers.get("grpc-status").is_some_and(|code| code == "12") && !is_explained(headers)
+}
+
+fn is_explained(headers: &HeaderMap) -> bool {
+    headers.contains_key("grpc-status-details-bin")
+}
+
+/// Fails unless a gateway answers one of the [`PROBES`].
+async fn require_gateway(
+    channel: &mut impl Service<Request<Body>, Response = Response<Body>, Error = Status>,
+    headers: HeaderMap,
+) -> Result<(), Status> {
+    for path in PROBES {
+        let mut probe = Request::new(Body::new(Full::new(Bytes::from_static(&[0; 5]))));
+        *probe.method_mut() = Method::POST;
+        *probe.uri_mut() = Uri::from_static(path);
+        *probe.headers_mut() = headers.clone();
+        let answer = channel.call(probe).await?;
+        let has_succeeded = proxy_error(&answer).is_none() && !answer.headers().contains_key("grpc-status");
+        if has_succeeded || is_explained(answer.headers()) {
+            return Ok(());
+        }
+    }
+    Err(Status::unavailable("a proxy has answered UNIMPLEMENTED, so check its route to the gateway"))
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {
@@ -149,5 +189,42 @@ mod tests {
         assert_eq!(answer(401, ("content-type", "text/html")).unwrap().code(), Code::Unauthenticated);
         assert!(answer(200, ("content-type", "application/grpc+proto")).is_none());
         assert!(answer(200, ("grpc-status", "12")).is_none());
+    }
+
+    type Headers = &'static [(&'static str, &'static str)];
+
+    /// Answers each of the probes with its headers.
+    struct Answers([Headers; 2]);
+
+    impl Service<Request<Body>> for Answers {
+        type Response = Response<Body>;
+        type Error = Status;
+        type Future = std::future::Ready<Result<Response<Body>, Status>>;
+
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn call(&mut self, request: Request<Body>) -> Self::Future {
+            let headers = self.0[PROBES.iter().position(|path| request.uri() == *path).unwrap()];
+            let response = Response::builder().header(CONTENT_TYPE, "application/grpc");
+            let response = headers.iter().fold(response, |response, of| response.header(of.0, of.1));
+            std::future::ready(Ok(response.body(Body::empty()).unwrap()))
+        }
+    }
+
+    #[tokio::test]
+    async fn unimplemented_counts_only_if_a_gateway_answers_another_call() {
+        let answers: [(Headers, bool); 4] = [
+            (&[], true),
+            (&[("grpc-status", "14"), ("grpc-status-details-bin", "CA4")], true),
+            (&[("grpc-status", "12")], false),
+            (&[("grpc-status", "14"), ("grpc-message", "no healthy upstream")], false),
+        ];
+        for (first, second) in answers.iter().flat_map(|first| answers.map(|second| (first, second))) {
+            let found = require_gateway(&mut Answers([first.0, second.0]), HeaderMap::new()).await;
+            let expected = if first.1 || second.1 { Ok(()) } else { Err(Code::Unavailable) };
+            assert_eq!(found.map_err(|status| status.code()), expected, "{first:?} {second:?}");
+        }
     }
 }
