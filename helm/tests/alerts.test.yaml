@@ -844,14 +844,47 @@ tests:
               summary: No gateway of ship reports metrics
               description: The gateways are down, hung or not being scraped. Their clients can neither send nor read.
               runbook: docs/operate/alerts.md#concordatgatewayssilent
+  - name: a site or a mesh gateway in the same job does not hide that the ordinary gateways are silent
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="nodes",shard="1"}', values: '1x20' }
+      - { series: 'concordat_gateway_followed_groups{namespace="n",job="with-ship",pod="shore"}', values: '0x10 stale' }
+      - { series: 'concordat_gateway_followed_groups{namespace="n",job="with-ship",pod="ship"}', values: '0x20' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="with-ship",pod="ship"}', values: '1x20' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="with-ship",pod="ship"}', values: '0x20' }
+      - { series: 'concordat_gateway_followed_groups{namespace="n",job="with-mesh",pod="shore"}', values: '0x10 stale' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="with-mesh",pod="mesh"}', values: '0x20' }
+      - { series: 'concordat_gateway_followed_groups{namespace="n",job="at-sea",pod="ship"}', values: '0 0 stale' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="at-sea",pod="ship"}', values: '_ 1 stale' }
+    promql_expr_test:
+      - { eval_time: 10m, expr: 'ALERTS{severity="critical"}', exp_samples: [] }
+      - eval_time: 16m
+        expr: count by (alertname, job) (ALERTS{severity="critical",alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="ConcordatGatewaysSilent",job="with-ship"}', value: 1 }
+          - { labels: '{alertname="ConcordatGatewaysSilent",job="with-mesh"}', value: 1 }
+  - name: a mesh gateway needs no nodes
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_groups{namespace="n",job="mesh",pod="a"}', values: '0x20' }
+      - { series: 'concordat_gateway_mesh_stored_bytes{namespace="n",job="mesh",pod="a"}', values: '0x20' }
+    promql_expr_test:
+      - { eval_time: 20m, expr: ALERTS, exp_samples: [] }
+  - name: a bad token at an idle gateway pages nobody while another gateway serves clients
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_access_refusals_total{namespace="n",job="g",pod="a",why="unauthenticated"}', values: '0+240x30' }
+      - { series: 'concordat_gateway_subscriptions{namespace="n",job="g",pod="b"}', values: '1x30' }
+    alert_rule_test:
+      - { eval_time: 30m, alertname: ConcordatAllClientsRefused, exp_alerts: [] }
   - name: refused calls page only once the last client has lost its stream
     interval: 1m
     input_series:
       - { series: 'concordat_gateway_access_refusals_total{namespace="n",pod="a",why="unauthenticated"}', values: '0+60x40' }
       - { series: 'concordat_gateway_calls_total{namespace="n",pod="a",method="Submit"}', values: '7x40' }
       - { series: 'concordat_gateway_subscriptions{namespace="n",pod="a"}', values: '1x20 0x20' }
-      - { series: 'concordat_gateway_access_refusals_total{namespace="n",pod="busy",why="unauthenticated"}', values: '0+60x40' }
-      - { series: 'concordat_gateway_calls_total{namespace="n",pod="busy",method="Submit"}', values: '0+600x40' }
+      - { series: 'concordat_gateway_access_refusals_total{namespace="n",job="other",pod="busy",why="unauthenticated"}', values: '0+60x40' }
+      - { series: 'concordat_gateway_calls_total{namespace="n",job="other",pod="busy",method="Submit"}', values: '0+600x40' }
     alert_rule_test:
       - eval_time: 20m
         alertname: ConcordatManyCallsRefused

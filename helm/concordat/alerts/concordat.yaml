@@ -21,6 +21,11 @@ groups:
         expr: |
           group by (namespace, job) (present_over_time(concordat_gateway_line_up[1d])
             or (present_over_time(concordat:sites[1d]) and on (namespace, job) up unless on (namespace, job) concordat_gateway_groups))
+      # Gateways without a cluster (`mls-gateway mesh`), which follow no groups.
+      - record: concordat:mesh
+        expr: |
+          group by (namespace, job) (present_over_time(concordat_gateway_mesh_stored_bytes[1d])
+            unless on (namespace, job, pod) present_over_time(concordat_gateway_followed_groups[1d]))
   - name: concordat-ordering
     rules:
       - record: concordat:nodes:silent
@@ -60,10 +65,10 @@ groups:
               or (concordat:nodes:share < 0.5 and on () count(concordat:nodes:silent) == 1)
           )
       - alert: ConcordatNodesSilent
-        # Also fires if no job of nodes is known at all. Disconnected sites have no nodes and are excluded.
+        # Also fires if no job of nodes is known at all. Disconnected sites and mesh gateways have no nodes and are excluded.
         expr: |
           concordat:nodes:silent unless concordat:nodes:dispensable
-            or (absent_over_time(concordat_raft_has_quorum[1d]) unless on () (concordat:sites or concordat:nodes:silent))
+            or (absent_over_time(concordat_raft_has_quorum[1d]) unless on () (concordat:sites or concordat:mesh or concordat:nodes:silent))
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -284,11 +289,15 @@ groups:
   - name: concordat-gateway
     rules:
       - alert: ConcordatGatewaysSilent
-        # A Prometheus that scrapes nodes is not at a disconnected site, and cannot tell its silence from a cut uplink.
+        # A Prometheus that scrapes nodes is not at a disconnected site, and cannot tell its silence from a cut uplink. A site or a
+        # mesh gateway does not stand in for the ordinary gateways of its job.
         expr: |
           group by (namespace, job) (present_over_time(concordat_gateway_groups[1d]) or concordat:gateways:up or concordat:expected{job=~".*-gateways"})
             unless on (namespace, job) concordat_gateway_groups
             unless (concordat:sites and on () concordat_raft_has_quorum)
+            or (group by (namespace, job) (present_over_time(concordat_gateway_followed_groups[1d])
+                unless on (namespace, job, pod) present_over_time(concordat_gateway_line_up[1d]))
+              unless on (namespace, job) (concordat_gateway_followed_groups unless on (namespace, job, pod) concordat_gateway_line_up))
         for: 3m
         labels: { severity: critical }
         annotations:
@@ -341,10 +350,10 @@ groups:
           description: Either clients and the gateway do not accept each other's certificates, or somebody probes the port.
           runbook: docs/operate/alerts.md#concordathandshakesfail
       - alert: ConcordatAllClientsRefused
+        # Anybody can call without a valid token, so this pages only while no gateway of the job serves a client.
         expr: |
           sum by (namespace, job, pod) (rate(concordat_gateway_access_refusals_total{why=~"unauthenticated|revocations_unknown"}[5m])) > 0.1
-            unless sum by (namespace, job, pod) (rate(concordat_gateway_calls_total[5m])) > 0
-            unless sum by (namespace, job, pod) (concordat_gateway_subscriptions) > 0
+            unless on (namespace, job) concordat:gateways:serving
         for: 10m
         labels: { severity: critical }
         annotations:
