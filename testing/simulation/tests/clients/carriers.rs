@@ -447,11 +447,16 @@ fn a_removal_holds_although_its_author_goes_ashore_and_deletes_the_account_at_on
 }
 
 #[test]
-fn an_account_is_not_deleted_while_that_would_lose_a_removal_unless_the_group_is_forgotten() {
-    for forgets in [false, true] {
+fn an_account_is_not_deleted_while_that_would_lose_a_post_or_a_removal_unless_the_group_is_forgotten() {
+    for (removes, forgets) in [(true, false), (false, true)] {
         simulate_with_a_site(async |service| {
             let (apps, [ann, eve, .., dee, _]) = set_sail(service, true, true).await;
-            dee.remove(&["eve"]).await.unwrap();
+            if removes {
+                dee.remove(&["eve"]).await.unwrap();
+            } else {
+                dee.post("aboard").await.unwrap();
+                dee.flush().await.unwrap();
+            }
             let app = &apps[4].0;
             app.stop().await;
             *apps[4].1.site.lock() = SHORE;

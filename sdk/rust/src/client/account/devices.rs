@@ -23,11 +23,7 @@ use crate::{
     limits::SIGN_OUT_WAIT,
     model::{CallError, StoreError},
     runtime::timeout,
-    store::{
-        account,
-        branch_entries::{self, Undecided},
-        groups, intents,
-    },
+    store::{account, branch_entries, groups, intents},
 };
 
 /// The number of groups that a revoked device is removed from concurrently.
@@ -127,17 +123,13 @@ impl Account<'_> {
         }
     }
 
-    /// The first `max` own entries that are undecided, and the last arrival among those that another gateway has accepted.
-    fn own_undecided(&self, group: &GroupId, max: usize) -> Result<(Vec<Undecided>, Option<u64>), Error> {
-        let own = self.with_store(|store| branch_entries::own_undecided(store.db(), group, max))?;
-        Ok((own, self.driver(group).record().ok().and_then(|record| record.fork?.moved_up_to)))
-    }
-
     /// Lists the own entries that are still undecided. The gateway that reports them would otherwise take this device for a revoked one.
     async fn list_undecided(&self, groups: &[GroupId]) -> Result<(), Error> {
         let (mut entries, mut has_moved) = (Vec::new(), false);
         for group in groups {
-            let (own, moved) = self.own_undecided(group, MAX_SIGNED_OUT_ENTRIES - entries.len())?;
+            let room = MAX_SIGNED_OUT_ENTRIES - entries.len();
+            let own = self.with_store(|store| branch_entries::own_undecided(store.db(), group, room))?;
+            let moved = self.driver(group).record().ok().and_then(|record| record.fork?.moved_up_to);
             has_moved |= own.first().is_some_and(|first| Some(first.arrival) <= moved);
             entries.extend(own.iter().map(|entry| entry.id));
         }
@@ -177,10 +169,9 @@ impl Account<'_> {
         };
         let _ = timeout(SIGN_OUT_WAIT, Box::pin(self.change_each(&groups, REMOVALS_AT_ONCE, wait))).await;
         for group in &groups {
-            let (own, moved) = self.own_undecided(group, MAX_SIGNED_OUT_ENTRIES)?;
-            if own.iter().any(|entry| entry.is_commit && Some(entry.arrival) <= moved) {
+            if !self.with_store(|store| branch_entries::own_undecided(store.db(), group, 1))?.is_empty() {
                 let why = format!(
-                    "changes made at another gateway would be lost: try again later, or leave and forget group {}",
+                    "what this device has written would be lost: try again later, or leave and forget group {}",
                     AnyGroupId::from(group)
                 );
                 return Err(CallError::refused(Code::Unavailable, Reason::NoQuorum, why).into());
