@@ -19,7 +19,7 @@ export async function credentials(id: string | Uint8Array, token: Token | undefi
   return { authorization: `Bearer ${(typeof token === "string" ? token : await token()).trim()}` }
 }
 
-/** Connect gives a response that is not gRPC the message `HTTP 404`, and takes that one for a gateway that lacks the call. */
+/** The code of a response that is not the gateway's must decide nothing about the request. Connect's message for one is `HTTP 404`. */
 function explainProxy(error: unknown): never {
   if (!(error instanceof ConnectError)) throw error
   // Envoy with a route for only some calls answers exactly like an older gateway.
@@ -30,10 +30,16 @@ function explainProxy(error: unknown): never {
       error.metadata,
     )
   }
-  if (!/^(HTTP \d+$|unsupported content type)/.test(error.rawMessage)) throw error
+  // A gateway adds details to its errors. Its gRPC library does not, and the oldest gateways leave the size limit to that.
+  const isFromTonic = error.code === Code.Unimplemented || error.rawMessage.includes("message length too large")
+  const isForeign = error.metadata.has("grpc-status") && error.details.length === 0 && !isFromTonic
+  if (!isForeign && !/^(HTTP \w+$|unsupported content type)/.test(error.rawMessage)) throw error
   const code = error.code === Code.Unauthenticated || error.code === Code.PermissionDenied ? error.code : Code.Unavailable
-  throw new ConnectError(`a proxy has answered with ${error.rawMessage}, so check its route to the gateway`, code, error.metadata)
+  throw fromProxy(isForeign ? error.message : error.rawMessage, code)
 }
+
+const fromProxy = (answer: string, code: Code) =>
+  new ConnectError(`a proxy has answered with ${answer}, so check its access rules and its route to the gateway`, code)
 
 /** Both a gateway that lacks a call and Envoy without a route answer UNIMPLEMENTED. It counts only if a gateway answers another call. */
 export function checkingRoute(transport: Transport): Transport {
@@ -46,7 +52,7 @@ export function checkingRoute(transport: Transport): Transport {
         .then(() => undefined, ConnectError.from)
       if (!failure || failure.details.length > 0) throw error
     }
-    throw new ConnectError("a proxy has answered with UNIMPLEMENTED, so check its route to the gateway", Code.Unavailable)
+    throw fromProxy("UNIMPLEMENTED", Code.Unavailable)
   }
   return {
     unary: (...call) => transport.unary(...call).catch(check(call[1], call[2])),
@@ -54,9 +60,10 @@ export function checkingRoute(transport: Transport): Transport {
   }
 }
 
-/** `fetch` for gRPC-Web. Connect would decode a web page that comes with the status 200. */
-export async function fetchGrpc(...request: Parameters<typeof fetch>): Promise<Response> {
-  const response = await fetch(...request)
+/** `fetch` for gRPC-Web. Connect would decode a web page that comes with the status 200, and not name a redirect. */
+export const fetchGrpc: typeof fetch = async (url, options) => {
+  const response = await fetch(url, { ...options, redirect: "manual" })
+  if (response.type === "opaqueredirect") throw new ConnectError("HTTP 3xx")
   if (response.ok && !response.headers.get("content-type")?.startsWith("application/grpc")) throw new ConnectError(`HTTP ${response.status}`)
   return response
 }

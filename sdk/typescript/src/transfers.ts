@@ -23,8 +23,8 @@ export interface Endpoint {
   readonly send: Send
   /** How long an upload may show no progress. */
   readonly uploadIdleMs?: number
-  /** Whether a download ends when it exceeds the size that its sender has named. */
-  readonly checksSize?: boolean
+  /** Then the form of its responses is known, and a download ends when it exceeds the size that its sender has named. */
+  readonly isGateway?: boolean
   headers(): Promise<Record<string, string>>
 }
 
@@ -41,7 +41,7 @@ export function gatewayStore(transport: Transport | undefined, more: Record<stri
   return {
     ...store,
     uploadIdleMs: 3 * IDLE_MS,
-    checksSize: true,
+    isGateway: true,
     headers: async () => ({ ...(await store.headers()), ...Object.fromEntries(given) }),
   }
 }
@@ -51,7 +51,7 @@ export const tooLarge = () =>
 
 export function put(store: Endpoint, url: string, ciphertext: Uint8Array, options: TransferOptions): Promise<void> {
   return watched(store, store.uploadIdleMs ?? IDLE_MS, options, async (transfer) => {
-    await check(await store.send(url, ciphertext as Uint8Array<ArrayBuffer>, transfer))
+    await check(store, await store.send(url, ciphertext as Uint8Array<ArrayBuffer>, transfer))
     transfer.onProgress(ciphertext.length, ciphertext.length)
   })
 }
@@ -59,7 +59,7 @@ export function put(store: Endpoint, url: string, ciphertext: Uint8Array, option
 export function get(store: Endpoint, url: string, size: number, options: TransferOptions): Promise<Uint8Array> {
   return watched(store, IDLE_MS, options, async (transfer) => {
     const [answer, chunks] = [await store.send(url, undefined, transfer), [] as Uint8Array[]]
-    await check(answer)
+    await check(store, answer)
     const length = Number(answer.header("content-length"))
     let [done, total] = [0, length || size]
     for await (const chunk of answer.body) {
@@ -67,7 +67,7 @@ export function get(store: Endpoint, url: string, size: number, options: Transfe
       done += chunk.length
       total = Math.max(total, done)
       if (total > MAX_ATTACHMENT_BYTES + TAG_BYTES) throw tooLarge()
-      if (store.checksSize && size > 0 && done > size + TAG_BYTES)
+      if (store.isGateway && size > 0 && done > size + TAG_BYTES)
         throw new ConcordatError("ATTACHMENT_INVALID", "the file is larger than its `size` says: ask the sender to send it again")
       transfer.onProgress(done, total)
     }
@@ -113,15 +113,17 @@ async function watched<T>(
   }
 }
 
-async function check({ status, header, body }: Answer): Promise<void> {
+async function check({ isGateway }: Endpoint, { status, header, body }: Answer): Promise<void> {
+  const [type, cause] = [header("content-type"), header("concordat-reason")]
   // A gateway without attachments answers with 200, as to an unknown gRPC call.
-  if (header("content-type")?.startsWith("application/grpc"))
-    throw new ConcordatError("ATTACHMENT_UNAVAILABLE", "this gateway serves no attachments: upgrade it, or use a store of your own", {
-      cause: "NO_STORE",
-    })
-  if (status >= 200 && status < 300) return
+  if (type?.startsWith("application/grpc")) {
+    const message = "this gateway serves no attachments, or a proxy has no route to them: upgrade it, or check the route"
+    throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, { cause: "NO_STORE" })
+  }
+  if (status >= 200 && status < 300 && (!isGateway || type === "application/octet-stream")) return
+  if (isGateway && !cause)
+    throw new ConcordatError("ATTACHMENT_UNAVAILABLE", `a proxy has answered ${status}: it has to pass on GET and PUT of /attachments/`, {}, true)
   let message = `the attachment store has answered ${status}: check its address, its token and its limits`
-  const cause = header("concordat-reason")
   if (!cause) throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, {}, status >= 500 || status === 429)
   for await (const chunk of body) {
     message = new TextDecoder().decode(chunk.subarray(0, 1024)).trim() || message

@@ -9,8 +9,10 @@ import { createClient } from "@connectrpc/connect"
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node"
 import { createGrpcWebTransport } from "@connectrpc/connect-web"
 import { Gateway } from "../gen/concordat/gateway/v1/gateway_pb.js"
+import { atGateway } from "../src/attachments.js"
 import { toConcordatError } from "../src/error.js"
 import { checkingRoute, fetchGrpc, identify } from "../src/gateway.js"
+import { get, put } from "../src/transfers.js"
 
 const interceptors = [identify("ann", undefined)]
 const failure = (call: Promise<unknown>) => call.then(() => assert.fail("the call has succeeded"), toConcordatError)
@@ -28,7 +30,7 @@ async function behind(t: TestContext, server: Server) {
   return createClient(Gateway, checkingRoute(createGrpcTransport({ baseUrl, sessionManager, interceptors })))
 }
 
-for (const status of [200, 404, 500, 502]) {
+for (const status of [200, 302, 404, 500, 502]) {
   const answer = (_: unknown, response: { writeHead(status: number, headers: OutgoingHttpHeaders): { end(body: string): unknown } }) =>
     response.writeHead(status, { "content-type": "text/plain" }).end("no route")
 
@@ -38,6 +40,15 @@ for (const status of [200, 404, 500, 502]) {
     assert.match(error.message, status === 200 ? /a proxy .*text\/plain/ : new RegExp(`a proxy .*HTTP ${status}`))
   })
 
+  test(`a proxy's ${status} is no attachment, and stores none`, async (t) => {
+    const store = { ...atGateway(await listen(t, createHttp1Server(answer)), async () => ({})), isGateway: true }
+    for (const transfer of [() => get(store, store.url, 8, {}), () => put(store, store.url, new Uint8Array(8), {})]) {
+      const error = await failure(transfer())
+      assert.deepEqual([error.reason, error.isTemporary], ["ATTACHMENT_UNAVAILABLE", true])
+      assert.match(error.message, status === 302 ? /proxy|redirects/ : new RegExp(`a proxy has answered ${status}`))
+    }
+  })
+
   test(`a proxy's ${status} is named over gRPC-Web`, async (t) => {
     const baseUrl = await listen(t, createHttp1Server(answer))
     const error = await failure(createClient(Gateway, createGrpcWebTransport({ baseUrl, interceptors, fetch: fetchGrpc })).getTime({}))
@@ -45,6 +56,19 @@ for (const status of [200, 404, 500, 502]) {
     assert.match(error.message, new RegExp(`a proxy .*HTTP ${status}`))
   })
 }
+
+test("no status without details is the gateway's answer", async (t) => {
+  let code = 0
+  const server = createServer().on("stream", (stream) =>
+    stream.resume().respond({ ":status": 200, "content-type": "application/grpc", "grpc-status": code }, { endStream: true }),
+  )
+  const gateway = await behind(t, server)
+  for (code = 1; code <= 16; code++) {
+    const { reason, message } = await failure(gateway.getTime({}))
+    assert.equal(reason, { 7: "PERMISSION_DENIED", 16: "UNAUTHENTICATED" }[code] ?? "UNAVAILABLE")
+    assert.match(message, /a proxy has answered/)
+  }
+})
 
 for (const served of ["nothing", "ListDgroups", "GetKeyPackageStatus"]) {
   test(`UNIMPLEMENTED is the gateway's only if one answers: ${served} is served`, async (t) => {

@@ -10,7 +10,10 @@ use std::{
 use service_kit::net::tcp_network;
 use zeroize::Zeroizing;
 
-use super::{App, Error, ErrorReason, Events, ProgressListener, Settings, TokenSource, account::secret};
+use super::{
+    App, Error, ErrorReason, Events, ProgressListener, Settings, TokenSource, account::secret,
+    foreground::unless_without_cluster,
+};
 use crate::{
     Client, ClientId, GrpcTransport, Identity, Options, Randomness, Security, Store, cipher_suites,
     dimls::remote::Remote,
@@ -164,7 +167,7 @@ impl App {
         let client = Client::new(store, transport, Options::default(), Randomness::from_os())?;
         client.set_progress_listener(options.on_progress);
         if is_new {
-            client.publish_key_packages().await?;
+            unless_without_cluster(client.publish_key_packages().await)?;
         }
         let app = App::new(client, Remote::on(line), options.settings)?;
         let events = app.events();

@@ -12,14 +12,22 @@ use crate::{AnyGroupId, runtime::timeout, store::outbox, text::name};
 /// How long a pause waits for unsent messages. iOS gives an app five seconds.
 const SEND_WAIT: Duration = Duration::from_secs(2);
 
+/// A gateway without a cluster serves only `dimls` groups, and takes no KeyPackages.
+pub(super) fn unless_without_cluster<T>(
+    published: Result<T, crate::Error>,
+) -> Result<Option<T>, crate::Error> {
+    match published {
+        Err(crate::Error::Call(error)) if error.code == Code::Unimplemented => Ok(None),
+        published => published.map(Some),
+    }
+}
+
 impl App {
     /// Tops up this client's KeyPackages, so that others can invite it. Returns how many are published, or `None`
     /// at a gateway without a cluster, where nobody is invited.
     pub async fn publish_key_packages(&self) -> Result<Option<u32>, Error> {
-        match self.client().replenish_key_packages().await {
-            Err(crate::Error::Call(error)) if error.code == Code::Unimplemented => Ok(None),
-            published => Ok(Some(published?.one_time)),
-        }
+        let published = unless_without_cluster(self.client().replenish_key_packages().await)?;
+        Ok(published.map(|count| count.one_time))
     }
 
     /// Processes invitations until none has arrived for `quiet`. Returns the new groups, not yet accepted.

@@ -195,7 +195,7 @@ impl App {
     /// also starts while the gateway is unreachable.
     pub async fn start(&self) -> Result<(), Error> {
         if !self.client().has_published_key_packages()? && self.groups()?.is_empty() {
-            self.client().publish_key_packages().await?;
+            foreground::unless_without_cluster(self.client().publish_key_packages().await)?;
         }
         // A full disk must not keep the app from starting.
         _ = self.client().timelines().begin_expiry().await;

@@ -152,17 +152,34 @@ fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|of| of.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// The error for a response that is not gRPC. tonic would decode its body, or take a 404 for a gateway that lacks the call.
+/// The error for a response that is not the gateway's: one that is not gRPC, or a status without the details that a gateway always adds.
+/// Its code must decide nothing about the request.
 fn proxy_error<B>(response: &Response<B>) -> Option<Status> {
     let (status, headers) = (response.status(), response.headers());
-    let code = match status {
-        _ if headers.contains_key("grpc-status") => return None,
-        StatusCode::OK if is_grpc(headers) => return None,
-        StatusCode::UNAUTHORIZED => Code::Unauthenticated,
-        StatusCode::FORBIDDEN => Code::PermissionDenied,
+    let (code, answer) = match Status::from_header_map(headers) {
+        Some(of) if is_explained(headers) || is_from_tonic(&of) => return None,
+        Some(of) => (of.code(), format!("{:?} {}", of.code(), of.message())),
+        None if status == StatusCode::OK && is_grpc(headers) => return None,
+        None => (Code::Unknown, format!("HTTP {status}")),
+    };
+    let code = match (code, status) {
+        (Code::Unauthenticated, _) | (_, StatusCode::UNAUTHORIZED) => Code::Unauthenticated,
+        (Code::PermissionDenied, _) | (_, StatusCode::FORBIDDEN) => Code::PermissionDenied,
         _ => Code::Unavailable,
     };
-    Some(Status::new(code, format!("a proxy has answered HTTP {status}, so check its route to the gateway")))
+    let answer = answer.trim_end();
+    Some(Status::new(
+        code,
+        format!("a proxy has answered {answer}, so check its access rules and its route to the gateway"),
+    ))
+}
+
+/// What a gateway's gRPC library answers by itself. The oldest gateways leave the size limit to it.
+fn is_from_tonic(status: &Status) -> bool {
+    match status.code() {
+        Code::Ok | Code::Unimplemented => true,
+        code => code == Code::OutOfRange && status.message().contains("message length too large"),
+    }
 }
 
 impl fmt::Debug for Channel {
@@ -173,7 +190,10 @@ impl fmt::Debug for Channel {
 
 #[cfg(test)]
 mod tests {
+    use service_kit::status::StatusBuilder;
+
     use super::*;
+    use crate::model::CallError;
 
     fn answer(status: u16, header: (&str, &str)) -> Option<Status> {
         proxy_error(&Response::builder().status(status).header(header.0, header.1).body(()).unwrap())
@@ -189,6 +209,20 @@ mod tests {
         assert_eq!(answer(401, ("content-type", "text/html")).unwrap().code(), Code::Unauthenticated);
         assert!(answer(200, ("content-type", "application/grpc+proto")).is_none());
         assert!(answer(200, ("grpc-status", "12")).is_none());
+    }
+
+    #[test]
+    fn no_status_without_details_is_a_final_answer() {
+        for code in (1..=16).filter(|code| *code != Code::Unimplemented as i32) {
+            let error = CallError::from(answer(200, ("grpc-status", &code.to_string())).unwrap());
+            assert!(!error.is_final(), "{error}");
+            assert!(
+                error.message.contains(&format!("a proxy has answered {:?}", Code::from(code))),
+                "{error}"
+            );
+        }
+        let explained = StatusBuilder::new(Code::NotFound, "GROUP_NOT_FOUND", "").build();
+        assert!(proxy_error(&explained.into_http::<Body>()).is_none());
     }
 
     type Headers = &'static [(&'static str, &'static str)];

@@ -115,10 +115,11 @@ async fn accepted(response: Response<Body>) -> Result<Body, CallError> {
     let header = |name: &str| head.headers.get(name)?.to_str().ok();
     // Such a gateway answers with the status 200, as to an unknown gRPC call.
     if header("grpc-status") == Some("12") {
-        let message = "this gateway serves no attachments; upgrade it, or use a store of your own";
+        let message = "this gateway serves no attachments, or a proxy has no route to them; upgrade it, or check the route";
         return Err(CallError::of_store(Code::Unimplemented, "NO_STORE", message));
     }
-    if head.status.is_success() && header("grpc-status").is_none() {
+    // A web page has another type.
+    if head.status.is_success() && header("content-type") == Some("application/octet-stream") {
         return Ok(body);
     }
     let Some(cause) = header("concordat-reason") else {

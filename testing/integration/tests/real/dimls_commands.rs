@@ -2,6 +2,7 @@
 
 use std::{path::Path, process::Stdio, time::Duration};
 
+use mls_client::app::{App, Connect, GroupKind, NewGroup};
 use mls_gateway::dimls::{DimlsParts, MeshGateway, MeshParts};
 use service_kit::{net::tcp_network, rng::Randomness};
 use tokio::{
@@ -52,16 +53,34 @@ impl Person<'_> {
     }
 }
 
-#[tokio::test]
-async fn a_conversation_without_any_cluster() {
-    let dir = tempfile::tempdir().unwrap();
+async fn start_mesh(dir: &Path) -> (MeshGateway, String) {
     let network = tcp_network();
     let incoming = network.listen("127.0.0.1:0".into()).await.unwrap();
     let mesh = network.listen("127.0.0.1:0".into()).await.unwrap();
-    let dimls = DimlsParts::new(dir.path().join("gateway"));
+    let dimls = DimlsParts::new(dir.join("gateway"));
     let parts = MeshParts::trusting(dimls, incoming, mesh, network, Randomness::from_os());
     let gateway = MeshGateway::start(parts).unwrap();
     let url = format!("http://{}", gateway.address());
+    (gateway, url)
+}
+
+#[tokio::test]
+async fn an_app_connects_and_starts_without_any_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_gateway, url) = start_mesh(dir.path()).await;
+    let mut options = Connect::new("ann", dir.path().join("ann.state"));
+    options.gateway = url;
+    let (ann, _events) = App::connect(options).await.unwrap();
+    ann.stop().await;
+    ann.start().await.unwrap();
+    let new = NewGroup { kind: GroupKind::Dimls, members: vec!["bob".into()], ..NewGroup::default() };
+    ann.create(new).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_conversation_without_any_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_gateway, url) = start_mesh(dir.path()).await;
     let person = |name| Person { name, dir: dir.path(), gateway: url.clone() };
     let (ann, bob) = (person("ann"), person("bob"));
     for person in [&ann, &bob] {

@@ -191,7 +191,7 @@ pub enum FollowError {
     #[error(transparent)]
     Session(#[from] DimlsError),
     /// The gateway rejected this client, and a retry would fail too.
-    #[error("the gateway rejected this client: {0}")]
+    #[error("this client was refused: {0}")]
     Refused(CallError),
 }
 
