@@ -849,20 +849,27 @@ tests:
     input_series:
       - { series: 'concordat_raft_has_quorum{namespace="n",job="nodes",shard="1"}', values: '1x20' }
       - { series: 'concordat_gateway_followed_groups{namespace="n",job="with-ship",pod="shore"}', values: '0x10 stale' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="with-ship",pod="shore"}', values: '0x10 stale' }
       - { series: 'concordat_gateway_followed_groups{namespace="n",job="with-ship",pod="ship"}', values: '0x20' }
       - { series: 'concordat_gateway_line_up{namespace="n",job="with-ship",pod="ship"}', values: '1x20' }
       - { series: 'concordat_gateway_groups{namespace="n",job="with-ship",pod="ship"}', values: '0x20' }
       - { series: 'concordat_gateway_followed_groups{namespace="n",job="with-mesh",pod="shore"}', values: '0x10 stale' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="with-mesh",pod="shore"}', values: '0x10 stale' }
       - { series: 'concordat_gateway_groups{namespace="n",job="with-mesh",pod="mesh"}', values: '0x20' }
+      - { series: 'concordat_gateway_mesh_stored_bytes{namespace="n",job="with-mesh",pod="mesh"}', values: '0x20' }
+      - { series: 'up{namespace="n",job="concordat",pod="gateway-never-started"}', values: '_x10 0x10' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="concordat",pod="gateway-ship"}', values: '0x20' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="concordat",pod="gateway-ship"}', values: '1x20' }
       - { series: 'concordat_gateway_followed_groups{namespace="n",job="at-sea",pod="ship"}', values: '0 0 stale' }
       - { series: 'concordat_gateway_line_up{namespace="n",job="at-sea",pod="ship"}', values: '_ 1 stale' }
     promql_expr_test:
-      - { eval_time: 10m, expr: 'ALERTS{severity="critical"}', exp_samples: [] }
+      - { eval_time: 9m, expr: 'ALERTS{severity="critical"}', exp_samples: [] }
       - eval_time: 16m
         expr: count by (alertname, job) (ALERTS{severity="critical",alertstate="firing"})
         exp_samples:
           - { labels: '{alertname="ConcordatGatewaysSilent",job="with-ship"}', value: 1 }
           - { labels: '{alertname="ConcordatGatewaysSilent",job="with-mesh"}', value: 1 }
+          - { labels: '{alertname="ConcordatGatewaysSilent",job="concordat"}', value: 1 }
   - name: a mesh gateway needs no nodes
     interval: 1m
     input_series:
@@ -877,6 +884,18 @@ tests:
       - { series: 'concordat_gateway_subscriptions{namespace="n",job="g",pod="b"}', values: '1x30' }
     alert_rule_test:
       - { eval_time: 30m, alertname: ConcordatAllClientsRefused, exp_alerts: [] }
+  - name: a client at a site does not hide that the ordinary gateways of its job refuse all tokens
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_access_refusals_total{namespace="n",job="g",pod="shore",why="unauthenticated"}', values: '0+240x20' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="g",pod="shore"}', values: '0x20' }
+      - { series: 'concordat_gateway_access_refusals_total{namespace="n",job="g",pod="ship",why="unauthenticated"}', values: '0+240x20' }
+      - { series: 'concordat_gateway_subscriptions{namespace="n",job="g",pod="ship"}', values: '1x20' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="g",pod="ship"}', values: '1x20' }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (pod) (ALERTS{alertname="ConcordatAllClientsRefused",alertstate="firing"})
+        exp_samples: [{ labels: '{pod="shore"}', value: 1 }]
   - name: refused calls page only once the last client has lost its stream
     interval: 1m
     input_series:

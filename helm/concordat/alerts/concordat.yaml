@@ -24,8 +24,15 @@ groups:
       # Gateways without a cluster (`mls-gateway mesh`), which follow no groups.
       - record: concordat:mesh
         expr: |
-          group by (namespace, job) (present_over_time(concordat_gateway_mesh_stored_bytes[1d])
+          group by (namespace, job, pod) (present_over_time(concordat_gateway_mesh_stored_bytes[1d])
             unless on (namespace, job, pod) present_over_time(concordat_gateway_followed_groups[1d]))
+      # The gateways of sites and meshes. They serve other clients than the ordinary gateways of their job, and do not stand in for them.
+      - record: concordat:gateways:autonomous
+        expr: |
+          group by (namespace, job, pod) (present_over_time(concordat_gateway_line_up[1d]) or concordat:mesh
+            or (present_over_time(concordat:gateways:autonomous[1d]) and on (namespace, job, pod) up == 0))
+      - record: concordat:gateways:ordinary
+        expr: concordat_gateway_groups unless on (namespace, job, pod) concordat:gateways:autonomous
   - name: concordat-ordering
     rules:
       - record: concordat:nodes:silent
@@ -289,15 +296,14 @@ groups:
   - name: concordat-gateway
     rules:
       - alert: ConcordatGatewaysSilent
-        # A Prometheus that scrapes nodes is not at a disconnected site, and cannot tell its silence from a cut uplink. A site or a
-        # mesh gateway does not stand in for the ordinary gateways of its job.
+        # A Prometheus that scrapes nodes is not at a disconnected site, and cannot tell its silence from a cut uplink.
         expr: |
           group by (namespace, job) (present_over_time(concordat_gateway_groups[1d]) or concordat:gateways:up or concordat:expected{job=~".*-gateways"})
             unless on (namespace, job) concordat_gateway_groups
             unless (concordat:sites and on () concordat_raft_has_quorum)
-            or (group by (namespace, job) (present_over_time(concordat_gateway_followed_groups[1d])
-                unless on (namespace, job, pod) present_over_time(concordat_gateway_line_up[1d]))
-              unless on (namespace, job) (concordat_gateway_followed_groups unless on (namespace, job, pod) concordat_gateway_line_up))
+            or (group by (namespace, job) ((present_over_time(concordat_gateway_followed_groups[1d]) or concordat:gateways:up{job="concordat"})
+                unless on (namespace, job, pod) concordat:gateways:autonomous)
+              unless on (namespace, job) concordat:gateways:ordinary)
         for: 3m
         labels: { severity: critical }
         annotations:
@@ -315,6 +321,10 @@ groups:
           runbook: docs/operate/alerts.md#concordatgatewaydown
       - record: concordat:gateways:serving
         expr: group by (namespace, job, pod) (rate(concordat_gateway_calls_total[5m]) > 0 or concordat_gateway_subscriptions > 0)
+      - record: concordat:jobs:serving
+        expr: |
+          group by (namespace, job) ((concordat:gateways:serving unless on (namespace, job, pod) concordat:gateways:autonomous)
+            or (concordat:gateways:serving unless on (namespace, job) concordat:gateways:ordinary))
       - record: concordat:gateways:refused_handshakes:rate5m
         expr: |
           sum by (namespace, job, pod) (rate(concordat_tls_handshakes_total{result="refused"}[5m]))
@@ -326,12 +336,12 @@ groups:
         # Anybody can fail a handshake, so this pages only while no gateway of the job serves a client. It refers to itself in order to
         # keep firing when the refusals have become the usual rate.
         expr: |
-          group by (namespace, job) (
+          group by (namespace, job) ((
             (rate(concordat_tls_handshakes_total{result="shed"}[5m]) > 0 and on (namespace, job, pod) concordat_gateway_groups)
               or concordat:gateways:refused_handshakes:unusual
               or (concordat:gateways:refused_handshakes:rate5m > 0.05
                 and on (namespace, job) ALERTS{alertname="ConcordatClientsCannotConnect",alertstate="firing"})
-          ) unless on (namespace, job) concordat:gateways:serving
+          ) unless on (namespace, job, pod) concordat:gateways:serving) unless concordat:jobs:serving
         for: 10m
         labels: { severity: critical }
         annotations:
@@ -353,7 +363,7 @@ groups:
         # Anybody can call without a valid token, so this pages only while no gateway of the job serves a client.
         expr: |
           sum by (namespace, job, pod) (rate(concordat_gateway_access_refusals_total{why=~"unauthenticated|revocations_unknown"}[5m])) > 0.1
-            unless on (namespace, job) concordat:gateways:serving
+            unless concordat:gateways:serving unless on (namespace, job) concordat:jobs:serving
         for: 10m
         labels: { severity: critical }
         annotations:
