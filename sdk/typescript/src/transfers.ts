@@ -116,7 +116,7 @@ async function watched<T>(
 async function check({ isGateway }: Endpoint, { status, header, body }: Answer): Promise<void> {
   const [type, cause] = [header("content-type"), header("concordat-reason")]
   // A gateway without attachments answers with 200, as to an unknown gRPC call.
-  if (type?.startsWith("application/grpc")) {
+  if (type?.startsWith("application/grpc") && (header("grpc-status") ?? "12") === "12") {
     const message = "this gateway serves no attachments, or a proxy has no route to them: upgrade it, or check the route"
     throw new ConcordatError("ATTACHMENT_UNAVAILABLE", message, { cause: "NO_STORE" })
   }

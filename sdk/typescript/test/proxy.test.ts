@@ -2,7 +2,7 @@
 import assert from "node:assert/strict"
 import { once } from "node:events"
 import { createServer as createHttp1Server } from "node:http"
-import { createServer, type OutgoingHttpHeaders } from "node:http2"
+import { createServer, type OutgoingHttpHeaders, type ServerHttp2Stream } from "node:http2"
 import type { AddressInfo, Server } from "node:net"
 import { type TestContext, test } from "node:test"
 import { createClient } from "@connectrpc/connect"
@@ -59,7 +59,7 @@ for (const status of [200, 302, 404, 500, 502]) {
 
 test("no status without details is the gateway's answer", async (t) => {
   let code = 0
-  const server = createServer().on("stream", (stream) =>
+  const server = createServer().on("stream", (stream: ServerHttp2Stream) =>
     stream.resume().respond({ ":status": 200, "content-type": "application/grpc", "grpc-status": code }, { endStream: true }),
   )
   const gateway = await behind(t, server)
@@ -72,14 +72,14 @@ test("no status without details is the gateway's answer", async (t) => {
 
 for (const served of ["nothing", "ListDgroups", "GetKeyPackageStatus"]) {
   test(`UNIMPLEMENTED is the gateway's only if one answers: ${served} is served`, async (t) => {
-    const server = createServer().on("stream", (stream, headers) => {
+    const server = createServer().on("stream", (stream: ServerHttp2Stream, headers) => {
       const head = { ":status": 200, "content-type": "application/grpc" }
       if (!headers[":path"]?.endsWith(served)) return stream.resume().respond({ ...head, "grpc-status": "12" }, { endStream: true })
       stream.resume().respond(head, { waitForTrailers: true })
       stream.on("wantTrailers", () => stream.sendTrailers({ "grpc-status": "0" })).end(new Uint8Array(5))
     })
     const gateway = await behind(t, server)
-    for (const call of [() => gateway.getTime({}), () => Array.fromAsync(gateway.subscribe({}))]) {
+    for (const call of [() => gateway.getTime({}), () => gateway.subscribe({})[Symbol.asyncIterator]().next()]) {
       const { reason, isTemporary } = await failure(call())
       assert.deepEqual([reason, isTemporary], served === "nothing" ? ["UNAVAILABLE", true] : ["UNIMPLEMENTED", false])
     }

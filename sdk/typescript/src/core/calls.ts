@@ -56,7 +56,9 @@ export class Calls {
       if (isUpload) return this.fail(call.call, toConcordatError(cause))
       const error = toConcordatError(ConnectError.from(cause))
       const isTold = call.path === `/${Gateway.typeName}/${Gateway.method.subscribe.name}` && TOLD_BY_CORE.includes(error.reason)
-      if (!this.#isRenewal(call.call, error) && call.timeoutMs === undefined && !isTold) this.report(error)
+      // A gateway without a cluster has no inbox.
+      const isExpected = error.reason === "UNIMPLEMENTED" && /(Inbox|Welcomes)$/.test(call.path)
+      if (!this.#isRenewal(call.call, error) && call.timeoutMs === undefined && !isTold && !isExpected) this.report(error)
       this.fail(call.call, error)
     }
   }
