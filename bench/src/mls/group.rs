@@ -206,16 +206,6 @@ impl Group {
         Ok(SubmitRequest { message: exact(message), ..SubmitRequest::default() })
     }
 
-    /// What the founder stores, keys of values included.
-    pub(crate) fn stored_bytes(&self) -> usize {
-        let values = self.members[&0].provider.storage().values.read();
-        values
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .map(|(key, value)| key.len() + value.len())
-            .sum()
-    }
-
     fn build(&mut self, leaf: usize, adds: Range<usize>) -> anyhow::Result<Made> {
         let (added, is_real) = (self.people[adds.start - 1..adds.end - 1].to_vec(), self.path == Path::Real);
         let Member { provider, signer, mls } = self.member(leaf)?;

@@ -90,6 +90,8 @@ pub(crate) struct Row {
     pub(crate) delivery_mean_ms: Option<f64>,
     /// A commit once every member has committed, so that the tree has no blank nodes.
     pub(crate) filled_commit_bytes: Option<usize>,
+    /// An application message with a body of 32 bytes.
+    pub(crate) message_bytes: Option<usize>,
 }
 
 impl Row {
@@ -371,6 +373,7 @@ pub(crate) fn sizes(rows: &[Row]) -> Table {
         "kept B/commit",
         "others followed",
         "taken in us",
+        "message B",
     ]);
     for row in rows.iter().filter(|row| row.topology == super::sizes::ANY) {
         let or = |value: Option<usize>| value.map_or("-".to_owned(), |value| value.to_string());
@@ -385,6 +388,7 @@ pub(crate) fn sizes(rows: &[Row]) -> Table {
             or(row.client_bytes_per_commit.map(|bytes| bytes as usize)),
             or(row.followed),
             or(row.receive_update_us.map(|us| us as usize)),
+            or(row.message_bytes),
         ]);
     }
     table
@@ -496,9 +500,9 @@ pub(crate) fn page(report: &Report<Configuration, Row>) -> anyhow::Result<String
                 "DiMLS UPDATE with all acknowledgements".into(),
                 sizes("dimls", |row| row.update_in_all_bytes.unwrap_or(0) as f64)
             ),
-            ("stored by an MLS member".into(), sizes("mls", stored)),
-            ("stored by a DeMLS member".into(), sizes("demls", stored)),
-            ("stored by a DiMLS member".into(), sizes("dimls", stored)),
+            ("stored by an MLS member, packed".into(), sizes("mls", stored)),
+            ("stored by a DeMLS member, packed".into(), sizes("demls", stored)),
+            ("stored by a DiMLS member that follows three others, as JSON".into(), sizes("dimls", stored)),
         ])?
     )?;
     text.push_str("<h2>What was not measured</h2><ul>");

@@ -1,13 +1,16 @@
 //! What an update costs by the size of a group, whatever the topology: a commit of a group with an order (MLS), of one that may fork
 //! (DeMLS), and the UPDATE of a DiMLS group with its acknowledgements. Real messages, made in this process.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::PoisonError,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, anyhow, bail};
 use mls_client::{
     demls::{
         BranchStates, DemlsGroup, DemlsMessage, Processed, StateId,
-        states::{MemoryRecords, StateChange},
+        states::{MemoryRecords, StateChange, pack::pack},
     },
     dimls::measure::measure,
 };
@@ -18,10 +21,13 @@ use openmls::prelude::{
 use openmls_rust_crypto::{OpenMlsRustCrypto, RustCrypto};
 
 use super::{dimls::UPDATES, results::Row};
-use crate::mls::{Filled, Group, Kind, Path, SUITE, credential, key_package, people};
+use crate::mls::{Filled, Kind, Path, SUITE, credential, key_package, people};
 
 /// Commits that are measured in each group.
 const COMMITS: usize = 5;
+
+/// As long as the message that DiMLS is measured with.
+const BODY: [u8; 32] = [7; 32];
 
 /// Rows for one size: `mls`, `demls` and `dimls`.
 pub(crate) fn run(members: usize, path: Path) -> anyhow::Result<Vec<Row>> {
@@ -32,40 +38,33 @@ pub(crate) fn run(members: usize, path: Path) -> anyhow::Result<Vec<Row>> {
         group_size: members,
         ..Row::default()
     };
-    let stored_bytes = Some(Group::found(&format!("size-{members}"), members, path)?.stored_bytes());
-    let (commit_bytes, [make_update_us, receive_update_us]) = measure_mls(&others, COMMITS, path)?;
-    let (make_update_us, receive_update_us) = (Some(make_update_us), Some(receive_update_us));
-    let filled =
-        |kind| anyhow::Ok(Some(Filled::new("filled", kind, members)?.update(0)?.request.message.len()));
-    let mls = Row {
-        commit_bytes,
-        filled_commit_bytes: filled(Kind::Mls)?,
-        stored_bytes,
-        make_update_us,
-        receive_update_us,
-        ..row("mls")
+    let ordered = |kind: Kind, measured: Measured| {
+        anyhow::Ok(Row {
+            commit_bytes: measured.commit_bytes,
+            filled_commit_bytes: Some(Filled::new("filled", kind, members)?.update(0)?.request.message.len()),
+            message_bytes: Some(measured.message_bytes),
+            stored_bytes: Some(measured.stored_bytes),
+            client_bytes_per_commit: (kind == Kind::Demls).then_some(measured.kept_bytes_per_commit as f64),
+            make_update_us: Some(measured.make_update_us),
+            receive_update_us: Some(measured.receive_update_us),
+            ..row(&kind.to_string())
+        })
     };
+    let mls = ordered(Kind::Mls, measure_mls(&others, COMMITS, path)?)?;
     let measured =
         measure_demls(members, COMMITS, path).with_context(|| format!("a DeMLS group of {members}"))?;
-    let demls = Row {
-        commit_bytes: measured.commit_bytes,
-        filled_commit_bytes: filled(Kind::Demls)?,
-        stored_bytes: Some(measured.stored_bytes),
-        client_bytes_per_commit: Some(measured.kept_bytes_per_commit as f64),
-        receive_update_us: Some(measured.receive_update_us),
-        make_update_us: Some(measured.make_update_us),
-        ..row("demls")
-    };
+    let demls = ordered(Kind::Demls, measured)?;
     let measured = measure(members).with_context(|| format!("a DiMLS group of {members}"))?;
     let dimls = Row {
         commit_bytes: measured.update_bytes,
         acknowledge_bytes: Some(measured.acknowledge_one_bytes),
         update_in_all_bytes: Some(measured.update_bytes + (members - 1) * measured.acknowledge_one_bytes),
+        message_bytes: Some(measured.message_bytes),
         stored_bytes: Some(measured.stored_bytes),
         followed: Some(measured.followed),
         receive_update_us: Some(measured.receive_update_us),
         // An UPDATE is such a commit in its sender's Send Group.
-        make_update_us,
+        make_update_us: mls.make_update_us,
         ..row(UPDATES)
     };
     Ok(vec![mls, demls, dimls])
@@ -84,9 +83,10 @@ pub(crate) const ANY: &str = "any";
 /// What was measured.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Measured {
-    /// A commit, as a DMLSMessage.
     pub(super) commit_bytes: usize,
-    /// What a member stores that keeps one state.
+    /// An application message with [`BODY`].
+    pub(super) message_bytes: usize,
+    /// What a member stores that has just joined, in the encoding of DeMLS states.
     pub(super) stored_bytes: usize,
     /// What each commit adds to that while the states before it are kept, too.
     pub(super) kept_bytes_per_commit: usize,
@@ -109,25 +109,34 @@ fn median_us(mut took: Vec<Duration>) -> u64 {
     took.get(took.len() / 2).map_or(0, |took| took.as_micros() as u64)
 }
 
-/// A commit in a plain MLS group of a founder and as many as `others`: its length, and the microseconds to make it and to take it in.
-fn measure_mls(others: &[KeyPackage], commits: usize, path: Path) -> anyhow::Result<(usize, [u64; 2])> {
+/// Both kinds of groups have this id, because its length counts in every message.
+fn group_id(members: usize) -> GroupId {
+    GroupId::from_slice(format!("size-{members}").as_bytes())
+}
+
+/// Like [`measure_demls`], for a plain MLS group of a founder and as many as `others`.
+fn measure_mls(others: &[KeyPackage], commits: usize, path: Path) -> anyhow::Result<Measured> {
     let (at_founder, at_follower) = (OpenMlsRustCrypto::default(), OpenMlsRustCrypto::default());
     let ((signer, credential), config) = (credential("founder")?, create_config(path));
-    let mut founder = MlsGroup::new(&at_founder, &signer, &config, credential)?;
+    let mut founder =
+        MlsGroup::new_with_group_id(&at_founder, &signer, &config, group_id(others.len() + 1), credential)?;
     let mut packages = vec![key_package(1, &at_follower)?.1.key_package().clone()];
     packages.extend(others.iter().skip(1).cloned());
     let (_, welcome, _) = founder.add_members(&at_founder, &signer, &packages)?;
     let welcome =
         StagedWelcome::new_from_welcome(&at_follower, config.join_config(), received(&welcome)?, None)?;
     let mut follower = welcome.into_group(&at_follower)?;
-    let (mut bytes, mut made, mut took) = (0, Vec::new(), Vec::new());
+    let values = at_follower.storage().values.read().unwrap_or_else(PoisonError::into_inner).clone();
+    let stored_bytes = values.iter().map(|(key, value)| pack(key).len() + pack(value).len()).sum();
+    founder.merge_pending_commit(&at_founder)?;
+    let (mut commit_bytes, mut made, mut took) = (0, Vec::new(), Vec::new());
     for _ in 0..commits {
-        founder.merge_pending_commit(&at_founder)?;
         let begun = Instant::now();
         let commit = founder.self_update(&at_founder, &signer, LeafNodeParameters::default())?;
         let commit = commit.into_commit().to_bytes()?;
         made.push(begun.elapsed());
-        bytes = commit.len();
+        founder.merge_pending_commit(&at_founder)?;
+        commit_bytes = commit.len();
         let begun = Instant::now();
         let message = MlsMessageIn::tls_deserialize_exact(commit)?.try_into_protocol_message()?;
         match follower.process_message(&at_follower, message)?.into_content() {
@@ -138,13 +147,20 @@ fn measure_mls(others: &[KeyPackage], commits: usize, path: Path) -> anyhow::Res
         }
         took.push(begun.elapsed());
     }
-    Ok((bytes, [made, took].map(median_us)))
+    Ok(Measured {
+        commit_bytes,
+        message_bytes: founder.create_message(&at_founder, &signer, &BODY)?.to_bytes()?.len(),
+        stored_bytes,
+        kept_bytes_per_commit: 0,
+        make_update_us: median_us(made),
+        receive_update_us: median_us(took),
+    })
 }
 
 /// A group of so many members, and commits that renew the founder's keys.
 fn measure_demls(members: usize, commits: usize, path: Path) -> anyhow::Result<Measured> {
     let crypto = RustCrypto::default();
-    let id = GroupId::from_slice(format!("size-{members}").as_bytes());
+    let id = group_id(members);
     let (signer, credential) = credential("founder")?;
     let config = create_config(path);
     let mut founder = DemlsGroup::create(&crypto, &signer, &config, id.clone(), credential)?;
@@ -181,6 +197,7 @@ fn measure_demls(members: usize, commits: usize, path: Path) -> anyhow::Result<M
     let commits = commits.max(1);
     Ok(Measured {
         commit_bytes: commit_bytes / commits,
+        message_bytes: founder.send(&crypto, &signer, &BODY)?.len(),
         stored_bytes,
         kept_bytes_per_commit: (records.bytes(id.as_slice()) - stored_bytes) / commits,
         make_update_us: median_us(made),
@@ -216,6 +233,17 @@ mod tests {
         // The epoch's name goes with every message.
         assert!(rows[1].commit_bytes > rows[0].commit_bytes);
         assert!(rows[2].update_in_all_bytes.unwrap() > rows[2].commit_bytes);
+    }
+
+    #[test]
+    fn demls_adds_the_same_bytes_to_commits_and_messages_and_stores_as_much_for_a_state() {
+        for members in [4, 32] {
+            let [mls, demls, _] = &run(members, Path::Real).unwrap()[..] else { panic!() };
+            let added = demls.commit_bytes - mls.commit_bytes;
+            assert_eq!(demls.message_bytes, mls.message_bytes.map(|bytes| bytes + added));
+            let stored = [mls, demls].map(|row| row.stored_bytes.unwrap());
+            assert!(stored[0].abs_diff(stored[1]) < stored[0] / 10, "{stored:?}");
+        }
     }
 
     #[test]
