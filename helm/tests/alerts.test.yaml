@@ -870,6 +870,18 @@ tests:
           - { labels: '{alertname="ConcordatGatewaysSilent",job="with-ship"}', value: 1 }
           - { labels: '{alertname="ConcordatGatewaysSilent",job="with-mesh"}', value: 1 }
           - { labels: '{alertname="ConcordatGatewaysSilent",job="concordat"}', value: 1 }
+  - name: silent gateways with a lease page if the nodes of their own release report
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="main-nodes",shard="1"}', values: '1x10' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="main-gateways",pod="a"}', values: '0 0 stale' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="main-gateways",pod="a"}', values: '1 1 stale' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="ship-gateways",pod="b"}', values: '0 0 stale' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="ship-gateways",pod="b"}', values: '1 1 stale' }
+    promql_expr_test:
+      - eval_time: 8m
+        expr: count by (job) (ALERTS{alertname="ConcordatGatewaysSilent",alertstate="firing"})
+        exp_samples: [{ labels: '{job="main-gateways"}', value: 1 }]
   - name: a mesh gateway needs no nodes
     interval: 1m
     input_series:

@@ -296,11 +296,13 @@ groups:
   - name: concordat-gateway
     rules:
       - alert: ConcordatGatewaysSilent
-        # A Prometheus that scrapes nodes is not at a disconnected site, and cannot tell its silence from a cut uplink.
+        # A Prometheus that scrapes nodes is not at a disconnected site, and cannot tell its silence from a cut uplink, unless the nodes
+        # are in the same release.
         expr: |
           group by (namespace, job) (present_over_time(concordat_gateway_groups[1d]) or concordat:gateways:up or concordat:expected{job=~".*-gateways"})
             unless on (namespace, job) concordat_gateway_groups
-            unless (concordat:sites and on () concordat_raft_has_quorum)
+            unless (concordat:sites and on () concordat_raft_has_quorum
+              unless on (namespace, job) label_replace(concordat_raft_has_quorum{job=~".+-nodes"}, "job", "$1-gateways", "job", "(.+)-nodes"))
             or (group by (namespace, job) ((present_over_time(concordat_gateway_followed_groups[1d]) or concordat:gateways:up{job="concordat"})
                 unless on (namespace, job, pod) concordat:gateways:autonomous)
               unless on (namespace, job) concordat:gateways:ordinary)
