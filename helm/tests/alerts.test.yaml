@@ -893,6 +893,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'concordat_gateway_access_refusals_total{namespace="n",job="g",pod="a",why="unauthenticated"}', values: '0+240x30' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="g",pod="a"}', values: '0x30' }
       - { series: 'concordat_gateway_subscriptions{namespace="n",job="g",pod="b"}', values: '1x30' }
     alert_rule_test:
       - { eval_time: 30m, alertname: ConcordatAllClientsRefused, exp_alerts: [] }
@@ -908,6 +909,44 @@ tests:
       - eval_time: 20m
         expr: count by (pod) (ALERTS{alertname="ConcordatAllClientsRefused",alertstate="firing"})
         exp_samples: [{ labels: '{pod="shore"}', value: 1 }]
+  - name: a site is judged by the other gateways of its kind, whatever the ordinary gateways of its job do
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_groups{namespace="n",job="idle-shore",pod="shore"}', values: '0x20' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="idle-shore",pod="ship-1"}', values: '1x20' }
+      - { series: 'concordat_gateway_access_refusals_total{namespace="n",job="idle-shore",pod="ship-1",why="unauthenticated"}', values: '0+240x20' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="idle-shore",pod="ship-2"}', values: '1x20' }
+      - { series: 'concordat_gateway_subscriptions{namespace="n",job="idle-shore",pod="ship-2"}', values: '1x20' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="busy-shore",pod="shore"}', values: '0x20' }
+      - { series: 'concordat_gateway_subscriptions{namespace="n",job="busy-shore",pod="shore"}', values: '1x20' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="busy-shore",pod="ship"}', values: '1x20' }
+      - { series: 'concordat_gateway_access_refusals_total{namespace="n",job="busy-shore",pod="ship",why="unauthenticated"}', values: '0+240x20' }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (job) (ALERTS{alertname="ConcordatAllClientsRefused",alertstate="firing"})
+        exp_samples: [{ labels: '{job="busy-shore"}', value: 1 }]
+  - name: without nodes, a gateway that has never started is not taken for an ordinary one
+    interval: 1m
+    input_series:
+      - { series: 'up{namespace="n",job="concordat",pod="gateway-1"}', values: '0x20' }
+      - { series: 'up{namespace="n",job="concordat",pod="gateway-2"}', values: '1x20' }
+      - { series: 'concordat_build_info{namespace="n",job="concordat",pod="gateway-2"}', values: '1x20' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="concordat",pod="gateway-2"}', values: '0x20' }
+      - { series: 'concordat_gateway_mesh_stored_bytes{namespace="n",job="concordat",pod="gateway-2"}', values: '0x20' }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS)
+        exp_samples: [{ labels: '{alertname="ConcordatGatewayDown"}', value: 1 }]
+  - name: the death of the nodes does not page for a site that is away
+    interval: 1m
+    input_series:
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="main-nodes",shard="1"}', values: '1x5 stale' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="ship-gateways",pod="b"}', values: '0 0 stale' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="ship-gateways",pod="b"}', values: '1 1 stale' }
+    promql_expr_test:
+      - eval_time: 15m
+        expr: count by (alertname) (ALERTS{severity="critical"})
+        exp_samples: [{ labels: '{alertname="ConcordatNodesSilent"}', value: 1 }]
   - name: refused calls page only once the last client has lost its stream
     interval: 1m
     input_series:
@@ -1130,7 +1169,7 @@ tests:
     input_series:
       - { series: 'concordat_gateway_groups{namespace="n",job="refusing",pod="a"}', values: '0x60' }
       - { series: 'concordat_tls_handshakes_total{namespace="n",job="refusing",pod="a",result="done"}', values: '9x60' }
-      - { series: 'concordat_tls_handshakes_total{namespace="n",job="refusing",pod="a",result="refused"}', values: '0x40 60+60x20' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="refusing",pod="a",result="refused"}', values: '0+60x60' }
       - { series: 'concordat_gateway_groups{namespace="n",job="full",pod="a"}', values: '0x60' }
       - { series: 'concordat_tls_handshakes_total{namespace="n",job="full",pod="a",result="done"}', values: '9x60' }
       - { series: 'concordat_tls_handshakes_total{namespace="n",job="full",pod="a",result="shed"}', values: '0x40 60+60x20' }
@@ -1151,11 +1190,11 @@ tests:
       - { series: 'concordat_gateway_subscriptions{namespace="n",job="listening",pod="a"}', values: '1x60' }
       - { series: 'concordat_gateway_groups{namespace="n",job="probed",pod="a"}', values: '0x60' }
       - { series: 'concordat_tls_handshakes_total{namespace="n",job="probed",pod="a",result="done"}', values: '9x60' }
-      - { series: 'concordat_tls_handshakes_total{namespace="n",job="probed",pod="a",result="refused"}', values: '0+30x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="probed",pod="a",result="closed"}', values: '0+30x60' }
       - { series: 'concordat_gateway_calls_total{namespace="n",job="probed",pod="a"}', values: '0+1x60' }
       - { series: 'concordat_gateway_groups{namespace="n",job="probed-idle",pod="a"}', values: '0x60' }
       - { series: 'concordat_tls_handshakes_total{namespace="n",job="probed-idle",pod="a",result="done"}', values: '9x60' }
-      - { series: 'concordat_tls_handshakes_total{namespace="n",job="probed-idle",pod="a",result="refused"}', values: '0+30x60' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="probed-idle",pod="a",result="closed"}', values: '0+30x60' }
       - { series: 'concordat_gateway_groups{namespace="n",job="burst",pod="a"}', values: '0x60' }
       - { series: 'concordat_tls_handshakes_total{namespace="n",job="burst",pod="a",result="done"}', values: '9x60' }
       - { series: 'concordat_tls_handshakes_total{namespace="n",job="burst",pod="a",result="refused"}', values: '0x45 900x15' }
@@ -1170,7 +1209,6 @@ tests:
           - { labels: '{alertname="ConcordatHandshakesFail",job="refusing"}', value: 1 }
           - { labels: '{alertname="ConcordatHandshakesFail",job="scanned"}', value: 1 }
           - { labels: '{alertname="ConcordatHandshakesFail",job="listening"}', value: 1 }
-          - { labels: '{alertname="ConcordatHandshakesFail",job="probed-idle"}', value: 1 }
   - name: the texts of the alerts about handshakes
     interval: 1m
     input_series:
@@ -1193,7 +1231,7 @@ tests:
           - exp_labels: { severity: warning, namespace: n, job: g, pod: a }
             exp_annotations:
               summary: Most TLS handshakes with gateway a fail
-              description: Either clients and the gateway do not accept each other's certificates, or somebody probes the port.
+              description: Either clients and the gateway do not accept each other's certificates, or somebody scans the port.
               runbook: docs/operate/alerts.md#concordathandshakesfail
       - eval_time: 15m
         alertname: ConcordatConnectionsShed

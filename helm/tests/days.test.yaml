@@ -115,7 +115,17 @@ tests:
         eval_time: 27h
         exp_samples:
           - { labels: '{alertname="ConcordatSomeNodesSilent",job="concordat-nodes"}', value: 1 }
-  - name: refused handshakes page until a client is served, however usual they have become
+  - name: after a day, a dead mesh gateway still needs no nodes
+    interval: 5m
+    input_series:
+      - { series: 'up{namespace="n",job="concordat-gateways",pod="a"}', values: '1x3 0x330' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="concordat-gateways",pod="a"}', values: '0x3 stale' }
+      - { series: 'concordat_gateway_mesh_stored_bytes{namespace="n",job="concordat-gateways",pod="a"}', values: '0x3 stale' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{severity="critical"})
+        eval_time: 27h
+        exp_samples: [{ labels: '{alertname="ConcordatGatewaysSilent"}', value: 1 }]
+  - name: refused handshakes page until a client is served, also after a day
     interval: 1m
     input_series:
       - { series: 'concordat_gateway_groups{namespace="n",job="g",pod="a"}', values: '0x1620' }

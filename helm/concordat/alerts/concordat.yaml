@@ -21,15 +21,13 @@ groups:
         expr: |
           group by (namespace, job) (present_over_time(concordat_gateway_line_up[1d])
             or (present_over_time(concordat:sites[1d]) and on (namespace, job) up unless on (namespace, job) concordat_gateway_groups))
-      # Gateways without a cluster (`mls-gateway mesh`), which follow no groups.
-      - record: concordat:mesh
-        expr: |
-          group by (namespace, job, pod) (present_over_time(concordat_gateway_mesh_stored_bytes[1d])
-            unless on (namespace, job, pod) present_over_time(concordat_gateway_followed_groups[1d]))
-      # The gateways of sites and meshes. They serve other clients than the ordinary gateways of their job, and do not stand in for them.
+      # The gateways of sites, and those of meshes, which follow no groups. They serve other clients than the ordinary gateways of their
+      # job, so neither kind stands in for the other.
       - record: concordat:gateways:autonomous
         expr: |
-          group by (namespace, job, pod) (present_over_time(concordat_gateway_line_up[1d]) or concordat:mesh
+          group by (namespace, job, pod) (present_over_time(concordat_gateway_line_up[1d])
+            or (present_over_time(concordat_gateway_mesh_stored_bytes[1d])
+              unless on (namespace, job, pod) present_over_time(concordat_gateway_followed_groups[1d]))
             or (present_over_time(concordat:gateways:autonomous[1d]) and on (namespace, job, pod) up == 0))
       - record: concordat:gateways:ordinary
         expr: concordat_gateway_groups unless on (namespace, job, pod) concordat:gateways:autonomous
@@ -39,6 +37,8 @@ groups:
         expr: |
           group by (namespace, job) (present_over_time(concordat_raft_has_quorum[1d]) or concordat:nodes:up or concordat:expected{job=~".*-nodes"})
             unless on (namespace, job) concordat_raft_has_quorum
+      - record: concordat:nodes:known
+        expr: group by (namespace, job) (concordat_raft_has_quorum or concordat:nodes:silent)
       # The share of a cluster's nodes that is in a job, which is remembered while the job is silent. It is unknown with regions, where
       # the reachable peers include those of other cells.
       - record: concordat:nodes:share
@@ -75,7 +75,8 @@ groups:
         # Also fires if no job of nodes is known at all. Disconnected sites and mesh gateways have no nodes and are excluded.
         expr: |
           concordat:nodes:silent unless concordat:nodes:dispensable
-            or (absent_over_time(concordat_raft_has_quorum[1d]) unless on () (concordat:sites or concordat:mesh or concordat:nodes:silent))
+            or (absent_over_time(concordat_raft_has_quorum[1d])
+              unless on () (concordat:sites or concordat:gateways:autonomous or concordat:nodes:silent))
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -297,13 +298,14 @@ groups:
     rules:
       - alert: ConcordatGatewaysSilent
         # A Prometheus that scrapes nodes is not at a disconnected site, and cannot tell its silence from a cut uplink, unless the nodes
-        # are in the same release.
+        # are in the same release. In the job `concordat`, a gateway that has never answered is taken for an ordinary one if there are nodes.
         expr: |
           group by (namespace, job) (present_over_time(concordat_gateway_groups[1d]) or concordat:gateways:up or concordat:expected{job=~".*-gateways"})
             unless on (namespace, job) concordat_gateway_groups
-            unless (concordat:sites and on () concordat_raft_has_quorum
-              unless on (namespace, job) label_replace(concordat_raft_has_quorum{job=~".+-nodes"}, "job", "$1-gateways", "job", "(.+)-nodes"))
-            or (group by (namespace, job) ((present_over_time(concordat_gateway_followed_groups[1d]) or concordat:gateways:up{job="concordat"})
+            unless (concordat:sites and on () concordat:nodes:known
+              unless on (namespace, job) label_replace(concordat:nodes:known{job=~".+-nodes"}, "job", "$1-gateways", "job", "(.+)-nodes"))
+            or (group by (namespace, job) ((present_over_time(concordat_gateway_followed_groups[1d])
+                  or (concordat:gateways:up{job="concordat"} and on (namespace) concordat:nodes:known))
                 unless on (namespace, job, pod) concordat:gateways:autonomous)
               unless on (namespace, job) concordat:gateways:ordinary)
         for: 3m
@@ -323,27 +325,22 @@ groups:
           runbook: docs/operate/alerts.md#concordatgatewaydown
       - record: concordat:gateways:serving
         expr: group by (namespace, job, pod) (rate(concordat_gateway_calls_total[5m]) > 0 or concordat_gateway_subscriptions > 0)
-      - record: concordat:jobs:serving
+      # A gateway is covered if it serves a client, or another gateway of its job and kind does. Anybody can fail a handshake or send a bad
+      # token, so that pages only for a gateway that is not covered.
+      - record: concordat:gateways:covered
         expr: |
-          group by (namespace, job) ((concordat:gateways:serving unless on (namespace, job, pod) concordat:gateways:autonomous)
-            or (concordat:gateways:serving unless on (namespace, job) concordat:gateways:ordinary))
+          group by (namespace, job, pod) (concordat:gateways:serving
+            or (concordat:gateways:autonomous and on (namespace, job) (concordat:gateways:serving and concordat:gateways:autonomous))
+            or (concordat:gateways:ordinary and on (namespace, job) (concordat:gateways:serving unless concordat:gateways:autonomous)))
       - record: concordat:gateways:refused_handshakes:rate5m
         expr: |
           sum by (namespace, job, pod) (rate(concordat_tls_handshakes_total{result="refused"}[5m]))
             and on (namespace, job, pod) concordat_gateway_groups
-      # A load balancer's TCP probes count as refused too, at a steady rate.
-      - record: concordat:gateways:refused_handshakes:unusual
-        expr: concordat:gateways:refused_handshakes:rate5m > 0.05 + 2 * avg_over_time(concordat:gateways:refused_handshakes:rate5m[1d])
       - alert: ConcordatClientsCannotConnect
-        # Anybody can fail a handshake, so this pages only while no gateway of the job serves a client. It refers to itself in order to
-        # keep firing when the refusals have become the usual rate.
         expr: |
-          group by (namespace, job) ((
-            (rate(concordat_tls_handshakes_total{result="shed"}[5m]) > 0 and on (namespace, job, pod) concordat_gateway_groups)
-              or concordat:gateways:refused_handshakes:unusual
-              or (concordat:gateways:refused_handshakes:rate5m > 0.05
-                and on (namespace, job) ALERTS{alertname="ConcordatClientsCannotConnect",alertstate="firing"})
-          ) unless on (namespace, job, pod) concordat:gateways:serving) unless concordat:jobs:serving
+          group by (namespace, job) ((concordat:gateways:refused_handshakes:rate5m > 0.05
+              or (rate(concordat_tls_handshakes_total{result="shed"}[5m]) > 0 and on (namespace, job, pod) concordat_gateway_groups))
+            unless on (namespace, job, pod) concordat:gateways:covered)
         for: 10m
         labels: { severity: critical }
         annotations:
@@ -354,18 +351,16 @@ groups:
         expr: |
           concordat:gateways:refused_handshakes:rate5m > 0.05
             > sum by (namespace, job, pod) (rate(concordat_tls_handshakes_total{result="done"}[5m]))
-            unless (concordat:gateways:serving unless concordat:gateways:refused_handshakes:unusual)
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: Most TLS handshakes with gateway {{ $labels.pod }} fail
-          description: Either clients and the gateway do not accept each other's certificates, or somebody probes the port.
+          description: Either clients and the gateway do not accept each other's certificates, or somebody scans the port.
           runbook: docs/operate/alerts.md#concordathandshakesfail
       - alert: ConcordatAllClientsRefused
-        # Anybody can call without a valid token, so this pages only while no gateway of the job serves a client.
         expr: |
           sum by (namespace, job, pod) (rate(concordat_gateway_access_refusals_total{why=~"unauthenticated|revocations_unknown"}[5m])) > 0.1
-            unless concordat:gateways:serving unless on (namespace, job) concordat:jobs:serving
+            unless concordat:gateways:covered
         for: 10m
         labels: { severity: critical }
         annotations:

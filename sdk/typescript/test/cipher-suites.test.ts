@@ -25,6 +25,7 @@ for (const cipherSuite of ["p256", "p384"] as const) {
     const [ann, bob] = [await meet(`ann-${cipherSuite}`, { cipherSuite }), await meet(`bob-${cipherSuite}`, { cipherSuite })]
     for (const kind of ["mls", "demls", "dimls"] as const) {
       const group = await ann.client.create({ kind, members: [bob.client.id] })
+      await group.sync()
       await bob.client.joinDimls()
       await group.post(`hello in ${kind}`)
       assert.equal((await bob.next("message", ({ text }) => text === `hello in ${kind}`)).group.cipherSuite, cipherSuite)

@@ -14,7 +14,11 @@ pub const DESCRIPTIONS: &[(&str, bool, &str)] = &[
         "Earliest expiry time in the current certificate chain, in Unix seconds, by use (internal, public)",
     ),
     (RELOADS, false, "Reloads of changed TLS credentials, by use and result (published, refused)"),
-    (HANDSHAKES, false, "TLS handshakes of incoming connections, by result (done, refused, timeout, shed)"),
+    (
+        HANDSHAKES,
+        false,
+        "TLS handshakes of incoming connections, by result (done, refused, closed, timeout, shed)",
+    ),
 ];
 
 /// Describes the metrics to the recorder.
@@ -29,7 +33,7 @@ pub(super) fn begin(usage: &'static str) {
     for result in ["published", "refused"] {
         counter!(RELOADS, "use" => usage, "result" => result).increment(0);
     }
-    for result in ["done", "refused", "timeout", "shed"] {
+    for result in ["done", "refused", "closed", "timeout", "shed"] {
         counter!(HANDSHAKES, "result" => result).increment(0);
     }
 }

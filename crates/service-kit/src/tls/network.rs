@@ -1,6 +1,14 @@
 //! A network on which everything is encrypted, over another one.
 
-use std::{future::pending, io, path::Path, sync::Arc};
+use std::{
+    future::pending,
+    io::{
+        self,
+        ErrorKind::{ConnectionReset, UnexpectedEof},
+    },
+    path::Path,
+    sync::Arc,
+};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use rustls::{
@@ -205,26 +213,32 @@ fn has_room(io: &Io, proof: ClientProof) -> bool {
     has_room
 }
 
-/// A failure comes with the connection, if that is still usable.
+/// Returns `None` if the caller leaves before its ClientHello, as TCP probes do. A failure comes with the connection, if that is still
+/// usable.
 #[expect(clippy::result_large_err, reason = "the stream of a success is larger")]
 async fn handshake(
     io: Io,
     configs: &Configs,
     proof: ClientProof,
-) -> Result<TlsStream<Io>, (io::Error, Option<Io>)> {
+) -> Result<Option<TlsStream<Io>>, (io::Error, Option<Io>)> {
     let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), io);
     let start = match (&mut acceptor).await {
         Ok(start) => start,
+        Err(error) if matches!(error.kind(), UnexpectedEof | ConnectionReset) => return Ok(None),
         Err(error) => return Err((error, acceptor.take_io())),
     };
     let config = proof.config(configs, &start.client_hello());
-    start.into_stream(config).into_fallible().await.map_err(|(error, io)| (error, Some(io)))
+    start.into_stream(config).into_fallible().await.map(Some).map_err(|(error, io)| (error, Some(io)))
 }
 
 async fn accept(io: Io, credentials: Credentials, proof: ClientProof) -> Option<Io> {
     let (peer, current, now) = (io.peer(), credentials.now(), credentials.time());
     let stream = match timeout(HANDSHAKE_TIMEOUT, handshake(io, &current, proof)).await {
-        Ok(Ok(stream)) => stream,
+        Ok(Ok(Some(stream))) => stream,
+        Ok(Ok(None)) => {
+            metrics::handshake("closed");
+            return None;
+        }
         Ok(Err((error, _))) if error.kind() == io::ErrorKind::TimedOut => {
             metrics::handshake("timeout");
             return None;

@@ -9,7 +9,7 @@ use concordat_proto::gateway::v1::{GetTimeRequest, gateway_client::GatewayClient
 use links::{Cut, Links, Quality};
 use mls_client::{Client, GroupId, GroupKind, NewGroup};
 use testbed::{
-    Cluster, ClusterOptions, Placement, Service, Signal,
+    Cluster, ClusterOptions, Gateway, Placement, Service, Signal,
     cluster::CellOptions,
     files::{Caller, File},
     limits::STOP_DEADLINE,
@@ -172,18 +172,33 @@ async fn a_gateway_that_is_cut_off_from_healthy_nodes_pages() {
 async fn failing_handshakes_page() {
     let day = Day::of(one_node(1)).await;
     let gateway = day.cluster.gateways().remove(0);
-    let handshakes =
-        async || gateway.service().metrics().await.unwrap().sum("concordat_tls_handshakes_total").unwrap();
-    let attempts = async {
-        let before = handshakes().await;
-        for _ in 0..20 {
-            let mut stream = TcpStream::connect(gateway.address()).await.unwrap();
-            stream.write_all(b"a client without TLS").await.unwrap();
-        }
-        let are_counted = async || (handshakes().await >= before + 20.0).then_some(());
-        eventually("the failed handshakes", TIMEOUT, are_counted).await.unwrap();
-    };
+    let attempts = connect_and_leave(&gateway, b"a client without TLS", "refused");
     day.suffer("Clients fail in the TLS handshake", (0, "> 0"), attempts).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tcp_probes_are_not_counted_as_refused_handshakes() {
+    let day = Day::of(one_node(1)).await;
+    let gateway = day.cluster.gateways().remove(0);
+    let before = handshakes(&gateway, "refused").await;
+    connect_and_leave(&gateway, b"", "closed").await;
+    assert_eq!(handshakes(&gateway, "refused").await, before);
+}
+
+async fn handshakes(gateway: &Gateway, result: &str) -> f64 {
+    let metrics = gateway.service().metrics().await.unwrap();
+    let series = metrics.series("concordat_tls_handshakes_total");
+    series.filter(|(labels, _)| labels.contains(result)).map(|(_, value)| value).sum()
+}
+
+/// Sends `bytes` on 20 connections, and waits until the gateway has counted them under `result`.
+async fn connect_and_leave(gateway: &Gateway, bytes: &[u8], result: &str) {
+    let before = handshakes(gateway, result).await;
+    for _ in 0..20 {
+        TcpStream::connect(gateway.address()).await.unwrap().write_all(bytes).await.unwrap();
+    }
+    let are_counted = async || (handshakes(gateway, result).await >= before + 20.0).then_some(());
+    eventually("the handshakes to be counted", TIMEOUT, are_counted).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
