@@ -9,8 +9,8 @@ use concordat_proto::gateway::v1::{GetTimeRequest, gateway_client::GatewayClient
 use links::{Cut, Links, Quality};
 use mls_client::{Client, GroupId, GroupKind, NewGroup};
 use testbed::{
-    Cluster, ClusterOptions, Gateway, Placement, Service, Signal,
-    cluster::CellOptions,
+    Cluster, ClusterOptions, Placement, Service, Signal,
+    cluster::{CellOptions, Gateway},
     files::{Caller, File},
     limits::STOP_DEADLINE,
     ship::{Ship, ShipOptions},
