@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use mls_client::{
     demls::{
         BranchStates, DemlsGroup, DemlsMessage, Processed, StateId,
-        states::{MemoryRecords, StateChange, pack::pack},
+        states::{MemoryRecords, StateChange, pack::pack, packed_len},
     },
     dimls::measure::measure,
 };
@@ -86,7 +86,7 @@ pub(super) struct Measured {
     pub(super) commit_bytes: usize,
     /// An application message with [`BODY`].
     pub(super) message_bytes: usize,
-    /// What a member stores that has just joined, in the encoding of DeMLS states.
+    /// What a member stores that has just joined, in the packed encoding of DeMLS states.
     pub(super) stored_bytes: usize,
     /// What each commit adds to that while the states before it are kept, too.
     pub(super) kept_bytes_per_commit: usize,
@@ -175,7 +175,8 @@ fn measure_demls(members: usize, commits: usize, path: Path) -> anyhow::Result<M
     let mut records = MemoryRecords::default();
     let mut states = BranchStates::open(&records, id.clone())?;
     states.store(&mut records, StateChange::new().put(state(0), None, follower.state()?))?;
-    let stored_bytes = records.bytes(id.as_slice());
+    // Leaves with the same lifetime share chunks for some timestamps only, so `first_bytes` varies from run to run.
+    let (stored_bytes, first_bytes) = (packed_len(follower.state()?), records.bytes(id.as_slice()));
     let (mut commit_bytes, mut made, mut took) = (0, Vec::new(), Vec::new());
     for number in 1..=commits {
         let begun = Instant::now();
@@ -199,7 +200,7 @@ fn measure_demls(members: usize, commits: usize, path: Path) -> anyhow::Result<M
         commit_bytes: commit_bytes / commits,
         message_bytes: founder.send(&crypto, &signer, &BODY)?.len(),
         stored_bytes,
-        kept_bytes_per_commit: (records.bytes(id.as_slice()) - stored_bytes) / commits,
+        kept_bytes_per_commit: (records.bytes(id.as_slice()) - first_bytes) / commits,
         make_update_us: median_us(made),
         receive_update_us: median_us(took),
     })

@@ -256,6 +256,13 @@ impl BranchStates {
     }
 }
 
+/// The size of a state's packed values and keys, before equal chunks are shared. For benchmarks.
+#[doc(hidden)]
+pub fn packed_len(state: &EpochState) -> usize {
+    let packed = |(key, value): (&Vec<u8>, &Value)| pack::pack(key).len() + pack::pack(value).len();
+    state.values.entries().iter().map(packed).sum::<usize>() + record::encode_keys(state.keys.as_ref()).len()
+}
+
 impl Known {
     fn new(state: StateRecord, keys: Option<&EpochKeys>) -> Self {
         let stored = |(key, chunks)| (key, Stored { made_from: Weak::new(), chunks });
