@@ -143,7 +143,11 @@ impl std::fmt::Display for QueuedChange {
 
 impl GroupStatus {
     pub(super) fn of(record: &GroupRecord) -> Self {
-        (&record.exclusion().cloned().map_or_else(|| record.shown_status(), Status::Left)).into()
+        match record.exclusion() {
+            Some(reason) => (&Status::Left(reason.clone())).into(),
+            None if record.is_unknown_to_gateway() => Self::Joining,
+            None => (&record.shown_status()).into(),
+        }
     }
 
     /// A revoked device cannot read the commits that remove it.

@@ -77,6 +77,17 @@ pub(crate) fn needs_own_role(db: &Connection, group: &GroupId, number: u64) -> R
     Ok(found.is_some_and(|(deletion, target)| target.erased.is_none() && !deletion.may_delete(&target)))
 }
 
+/// The same, also if the deletion has counted here.
+pub(crate) fn is_own_of_other_person(
+    db: &Connection,
+    group: &GroupId,
+    number: u64,
+) -> Result<bool, StoreError> {
+    Ok(is_own(db, group, number)?
+        && with_target(db, &group.into(), number)?
+            .is_some_and(|(deletion, target)| !target.is_by(&deletion.sender)))
+}
+
 /// The log has placed a deletion or an edit from another state in `epoch`. The epoch of a lost branch can be higher, and would keep
 /// [`repeat_for_copy`] from acting.
 pub(crate) fn place_late(

@@ -98,9 +98,12 @@ pub struct ForkRecord {
     /// Whom this client's messages on branches were written without, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) left_out: Vec<LeftOut>,
+    /// Only a branch has added this device, and its last gateway lacks that branch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unknown_to_gateway: bool,
 }
 
-/// Consecutive own messages, and the people whom their branch had removed.
+/// Consecutive own messages, and the people who were removed or banned by then.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LeftOut {
     /// The number of the first message.

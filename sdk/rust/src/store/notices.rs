@@ -119,7 +119,7 @@ pub enum Notice {
     /// Another person's removal, ban or demotion on a branch does not count, because they had lost the
     /// permission or their device. Admins receive this notice. All members do if the device was revoked, or
     /// the group has no roles. A member also receives it when it stops waiting for a removal that only an
-    /// evicted gateway has. `member` can then be a device.
+    /// evicted gateway has. `member` can then be a device. A person whose promotion does not count receives it too.
     ChangeRefused {
         /// The person who has made the change.
         #[serde(with = "hexed")]
@@ -188,7 +188,7 @@ impl fmt::Display for Notice {
             ),
             Notice::ChangeRefused { by, member } => write!(
                 f,
-                "the removal, ban or demotion of {} during a partition does not count, because {} had lost the permission or the \
+                "the removal or the change of the role of {} during a partition does not count, because {} had lost the permission or the \
                  device, or used a gateway that was evicted: make the change again if it is still wanted",
                 text::name(member),
                 text::name(by)

@@ -526,6 +526,11 @@ impl GroupRecord {
         self.fork.as_ref()?.exclusion.as_ref()
     }
 
+    /// Whether this device can neither read nor send until its gateway gets the branch that has added it.
+    pub(crate) fn is_unknown_to_gateway(&self) -> bool {
+        self.only_way_in().is_some() && self.fork.as_ref().is_some_and(|fork| fork.is_unknown_to_gateway)
+    }
+
     /// Whether this client's stay in the group is over, so that only a new invitation or join begins another.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(self.status, Status::Left(_) | Status::Closed) && !self.moves_to_new_leaf()

@@ -166,11 +166,12 @@ impl Crew<'_> {
         let presence = |device| Register::Presence(self.cast.owner(device));
         let has_stayed = |device| since.has_stayed(device);
         let own = timelines.get(&post.author).and_then(|timeline| timeline.get(text));
-        // Its author cannot send it again without somebody whom its branch had removed, and who is a member now.
+        // Its author cannot send it again without somebody whom it has left out: they are a member now, or the author has taken the post to
+        // another gateway and cannot remove them there.
+        let failure = own.and_then(|item| item.failure.as_ref()).map_or("", |of| &of.message);
         let is_withheld = post.is_late
-            && own
-                .and_then(|item| item.failure.as_ref())
-                .is_some_and(|of| of.message.contains("written without"))
+            && (failure.contains("written without")
+                || (failure.contains("cannot make it") && self.devices[post.author.0].has_moved))
             && post.unlisted.iter().any(|device| since.is(presence(*device), Value::Out) != Some(true));
         let must_arrive = post.is_accepted
             && !is_withheld

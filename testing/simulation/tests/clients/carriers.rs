@@ -17,10 +17,10 @@ use crate::{
     timeline_rules::new_app,
 };
 
-const SHORE: usize = 0;
-const SHIP: usize = 2;
+pub(crate) const SHORE: usize = 0;
+pub(crate) const SHIP: usize = 2;
 /// A site gives up on its line, copies accounts or reconnects within this time.
-const A_WHILE: Duration = Duration::from_secs(30);
+pub(crate) const A_WHILE: Duration = Duration::from_secs(30);
 
 /// What happens aboard, after Cid has signed in on a pad.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,9 +43,9 @@ enum End {
     DeeRejoinsFromBranch,
 }
 
-type Device = (App, Arc<FaultyTransport>);
+pub(crate) type Device = (App, Arc<FaultyTransport>);
 
-async fn sign_in(service: &Service, name: &str, place: usize) -> Device {
+pub(crate) async fn sign_in(service: &Service, name: &str, place: usize) -> Device {
     let transport = service.transport(name, place);
     transport.faults().knows_devices = true;
     transport.faults().has_accounts = true;
@@ -55,12 +55,16 @@ async fn sign_in(service: &Service, name: &str, place: usize) -> Device {
     (app, transport)
 }
 
-fn shows(group: &Group, text: &str) -> bool {
+pub(crate) fn shows(group: &Group, text: &str) -> bool {
     group.timeline(&Page::default()).unwrap().items.iter().any(|item| item.text == text)
 }
 
 /// Ann, Eve and Cid's laptop are ashore. Cid's phone, Dee and Cid's new pad are on the ship, which is cut off.
-async fn set_sail(service: &Service, is_admin: bool, branch_loses: bool) -> (Vec<Device>, [Group; 6]) {
+pub(crate) async fn set_sail(
+    service: &Service,
+    is_admin: bool,
+    branch_loses: bool,
+) -> (Vec<Device>, [Group; 6]) {
     let mut apps = Vec::new();
     for (name, place) in [("ann", SHORE), ("eve", SHORE), ("cid", SHORE), ("cid", SHIP), ("dee", SHIP)] {
         apps.push(sign_in(service, &format!("{name};device=d{}", apps.len()), place).await);
@@ -88,7 +92,7 @@ async fn set_sail(service: &Service, is_admin: bool, branch_loses: bool) -> (Vec
     (apps, groups)
 }
 
-async fn restart_at((app, transport): &Device, place: usize) {
+pub(crate) async fn restart_at((app, transport): &Device, place: usize) {
     app.stop().await;
     *transport.site.lock() = place;
     app.start().await.unwrap();
@@ -410,7 +414,7 @@ fn a_late_post_fails_if_a_copy_would_reach_somebody_whom_it_was_written_without(
 }
 
 /// Ann is ashore, and the admin Dee and Eve are on the ship, whose branch loses. Fay is aboard too, and is no member.
-async fn cut_off(service: &Service) -> ([Device; 4], [Group; 4]) {
+pub(crate) async fn cut_off(service: &Service) -> ([Device; 4], [Group; 4]) {
     let mut apps = Vec::new();
     for (name, place) in [("ann", SHORE), ("dee", SHIP), ("eve", SHIP), ("fay", SHIP)] {
         apps.push(sign_in(service, &format!("{name};device=phone"), place).await);

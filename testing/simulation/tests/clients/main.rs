@@ -12,6 +12,7 @@ mod deferred;
 mod deletions;
 mod direct;
 mod events;
+mod evictions;
 mod intents;
 mod interleavings;
 mod invalid_commits;

@@ -132,6 +132,18 @@ impl GroupDriver<'_> {
         self.unless_removed(read).await
     }
 
+    /// Remembers whether the gateway refuses a device that only a branch has added.
+    pub(super) fn note_unknown_to_gateway(&self, is_unknown: bool) -> Result<(), Error> {
+        let record = self.record()?;
+        if record.only_way_in().is_none() || record.is_unknown_to_gateway() == is_unknown {
+            return Ok(());
+        }
+        self.with_branches(|work| {
+            work.fork.is_unknown_to_gateway = is_unknown;
+            Ok(())
+        })
+    }
+
     /// Ignores a failure if the log shows that this client has been removed meanwhile.
     pub(super) async fn unless_removed(&self, done: Result<(), Error>) -> Result<(), Error> {
         match &done {
@@ -445,6 +457,9 @@ impl GroupDriver<'_> {
         self.deliver(entries).await?;
         self.deliver_branches(on_branches, progress).await?;
         progress.caught_up |= caught_up;
+        if caught_up {
+            self.note_unknown_to_gateway(false)?;
+        }
         failed.map_or(Ok(()), |error| Err(error.into()))
     }
 }

@@ -79,7 +79,9 @@ impl GroupDriver<'_> {
             if self.record()?.may_branch() && self.look(find_heir)?.is_some() {
                 // The person may have another device by now.
                 self.refresh().await?;
-                if let Some(heir) = self.look(find_heir)? {
+                if let Some(heir) = self.look(find_heir)?
+                    && !self.with_branches(|work| work.awaits_other_admin(me))?
+                {
                     self.name_heir(Some((&heir).into()))?;
                     self.set_role(&heir, Role::Admin).await?;
                     self.name_heir(None)?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use concordat_proto::{
     convert::LOST_WAIT,
     gateway::v1::{GetHeadRequest, Mode},
+    log::v1::Reason,
 };
 use group_log::ChainError;
 
@@ -99,6 +100,9 @@ impl GroupDriver<'_> {
                         Box::pin(self.resync_after_jitter()).await
                     }
                     Err(Error::Call(error)) if error.is_deleted() => self.find_deleted(&error),
+                    Err(Error::Call(error)) if error.reason == Some(Reason::PermissionDenied) => {
+                        self.note_unknown_to_gateway(true).and(Err(error.into()))
+                    }
                     followed => followed,
                 },
                 Err(error) => Err(error),

@@ -148,6 +148,7 @@ impl GroupDriver<'_> {
             let page = match self.retry_unless(read, gives_up).await {
                 Ok(page) => {
                     self.inbox().note_admission();
+                    self.note_unknown_to_gateway(false)?;
                     page
                 }
                 Err(error) if error.reason == Some(Reason::CursorMismatch) || is_shorter(&error) => {
@@ -181,6 +182,10 @@ impl GroupDriver<'_> {
                 {
                     self.find_removed()?;
                     return if seq == 0 { Ok(()) } else { Err(error.into()) };
+                }
+                Err(error) if error.reason == Some(Reason::PermissionDenied) && !error.is_temporary() => {
+                    self.note_unknown_to_gateway(true)?;
+                    return Err(error.into());
                 }
                 Err(error) if may_branch && linearizable && error.is_temporary() => {
                     linearizable = false;

@@ -188,6 +188,9 @@ impl BranchWork<'_> {
         {
             messages::confirm(self.db, &self.group, number)?;
         }
+        if let Some(stored) = stored.filter(|_| !is_original && !recorded.is_late) {
+            self.judge_resent_deletion(made, stored)?;
+        }
         // The first copy in the log decides whether the message counts.
         if let Some((_, number)) = stored.filter(|(old, _)| *old == rank || *old >= self.recorded_rank(made))
         {

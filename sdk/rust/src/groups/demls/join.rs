@@ -93,6 +93,7 @@ pub(crate) fn join_welcome<'a>(
         let fork_seq = invitation.fork_point.map_or(0, |fork| fork.seq);
         work.fork.welcome = Some(BranchWelcome { state: state.0, fork_seq, is_only_way_in: true });
         work.fork.note_seen(seen);
+        work.fork.is_unknown_to_gateway = false;
     } else {
         work.fork.note_in_log();
     }

@@ -1,4 +1,4 @@
-//! People whom a branch had removed when this client wrote there. They can be members when it has to encrypt such a message again.
+//! People who were removed or banned when this client wrote on a branch. They can be members when it has to encrypt such a message again.
 //!
 //! Invariant: no copy of a message is encrypted for somebody whose removal this client had read before the first copy. The message fails instead.
 
@@ -8,14 +8,15 @@ use group_log::{
     ClientId, StateId,
     merge::{Act, Person},
     person::person_of,
+    roles::Role,
 };
 
-use super::work::BranchWork;
+use super::{process::Made, work::BranchWork};
 use crate::{
     error::Error,
     limits::MAX_LEFT_OUT_RUNS,
     model::{
-        MemberId, MessageId,
+        MemberId, MessageId, Place,
         timeline::{Kind, Unsent},
     },
     store::{LeftOut, OutboxItem, OutboxKind, history, messages, timeline},
@@ -29,14 +30,24 @@ impl BranchWork<'_> {
         Ok(self.roster(Some(*state))?.map(|members| members.ids().into_iter().map(person).collect()))
     }
 
-    /// The own message with this number was encrypted in `state`.
-    pub(super) fn note_left_out(&mut self, number: u64, state: &StateId) -> Result<(), Error> {
-        if self.fork.removals.is_empty() && self.fork.left_out.is_empty() {
-            return Ok(());
-        }
+    /// The people whom this client knows to have been removed or banned by `state`. Some may have returned.
+    fn former_people(&self, state: &StateId) -> Result<BTreeSet<MemberId>, Error> {
         let branch = BTreeSet::from_iter(self.line(state).take_while(|at| !self.is_in_log(at)));
         let removals = self.fork.removals.iter().filter(|of| branch.contains(&StateId(of.commit)));
-        let mut people = BTreeSet::from_iter(removals.map(|of| MemberId(person_of(&of.member.0).to_vec())));
+        let roles = self.roles_in(state)?;
+        let former = (removals.map(|of| &of.member.0[..]))
+            .chain(self.record.former_members.iter().map(|of| &of.key.member[..]))
+            .chain(roles.iter().flat_map(|roles| roles.holders(Role::Banned)));
+        Ok(former.map(|id| MemberId(person_of(id).to_vec())).collect())
+    }
+
+    /// A gateway has accepted the own message with this number.
+    pub(super) fn note_left_out(&mut self, number: u64, made: &Made<'_>) -> Result<(), Error> {
+        let state = &made.parent;
+        let mut people = match made.place {
+            Place::Canonical { .. } => BTreeSet::new(),
+            _ => self.former_people(state)?,
+        };
         if !people.is_empty() {
             let readers = self.people_in(state)?.unwrap_or_default();
             // Losing a device removes nobody.

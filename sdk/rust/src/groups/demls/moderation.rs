@@ -13,9 +13,9 @@ use crate::{
     error::Error,
     model::{Place, timeline::Unsent},
     store::{
-        Rank,
+        Rank, admins,
         backlogs::{self, Kept},
-        deletions, messages,
+        deletions, late, messages, timeline,
     },
 };
 
@@ -24,6 +24,11 @@ impl BranchWork<'_> {
     pub(crate) fn admins_of_roster(&self) -> Option<Vec<Vec<u8>>> {
         let log = self.decided_roster().filter(|_| self.follows_roster())?;
         Some(log.admin_devices().into_iter().map(Vec::from).collect())
+    }
+
+    /// Whether another device is an admin's once the changes that this client has read are carried out.
+    pub(crate) fn awaits_other_admin(&self, me: &[u8]) -> Result<bool, Error> {
+        Ok(self.outlook()?.is_some_and(|outlook| outlook.admin_devices().iter().any(|id| id != me)))
     }
 
     /// Whether the roster has a device's owner as an admin.
@@ -46,10 +51,33 @@ impl BranchWork<'_> {
                 admins.iter().all(|id| id != author.as_bytes())
             })
         {
-            let why = "the deletion does not count, because its author was no admin when the log recorded it: ask an admin to delete the message";
-            let own = messages::own_at(self.db, &self.group, (rank, number))?;
-            self.note_failed(own, &Unsent::Refused(why.into()));
+            self.fail_deletion((rank, number))?;
         }
+        Ok(())
+    }
+
+    /// The log has recorded a copy of the message with this rank and number. Members who could not decrypt a late deletion cannot verify a
+    /// list either, and go by the admins after its mark.
+    pub(super) fn judge_resent_deletion(
+        &mut self,
+        made: &Made<'_>,
+        stored: (Rank, u64),
+    ) -> Result<(), Error> {
+        if deletions::is_own_of_other_person(self.db, &self.group, stored.1)?
+            && let Some((author, late)) =
+                made.author.zip(late::read(self.db, &self.group, &made.message_id())?)
+            && admins::at(self.db, &(&self.group).into(), timeline::clamp(late.seq))?
+                .is_some_and(|admins| admins.iter().all(|id| id != author.as_bytes()))
+        {
+            self.fail_deletion(stored)?;
+        }
+        Ok(())
+    }
+
+    fn fail_deletion(&mut self, stored: (Rank, u64)) -> Result<(), Error> {
+        let why = "the deletion does not count, because its author was no admin when the log recorded it: ask an admin to delete the message";
+        let own = messages::own_at(self.db, &self.group, stored)?;
+        self.note_failed(own, &Unsent::Refused(why.into()));
         Ok(())
     }
 

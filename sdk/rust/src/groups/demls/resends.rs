@@ -1,7 +1,7 @@
 //! Messages that this client cannot decrypt.
 //!
 //! Invariant: a late one arrives, because its author sends it again, or is reported as missed once that author or this client is out of the
-//! group. One that was written while this member awaited a new leaf is reported at once.
+//! group. One that was written without the new leaf of a returning member is reported at once.
 
 use std::collections::BTreeSet;
 
@@ -42,8 +42,8 @@ impl BranchWork<'_> {
         }
     }
 
-    /// The log has recorded a message that this client lacks. If the log had removed this member's leaf by then, the message was written
-    /// without it, because a post does not wait for an addition.
+    /// The log has recorded a message that this client lacks. If this member has returned after a removal, the message was written for its
+    /// old leaf, whose keys are deleted, or without it, because a post does not wait for an addition.
     pub(super) fn report_if_without_leaf(
         &mut self,
         made: &Made<'_>,
@@ -57,8 +57,7 @@ impl BranchWork<'_> {
             && counts(made, recorded)
             && self.record.status != Status::Joining
             && !self.states.contains(&made.parent)
-            && changes::departure(self.db, &self.group, &timeline::own_id(self.db)?)?
-                .is_some_and(|epoch| epoch <= made.epoch)
+            && changes::departure(self.db, &self.group, &timeline::own_id(self.db)?)?.is_some()
         {
             self.tell_missed(seq, seq);
         }

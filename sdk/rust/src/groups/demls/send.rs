@@ -55,7 +55,7 @@ pub(super) fn sent(work: &mut BranchWork<'_>, id: u64, made: &Made<'_>, me: &Cli
         work.fork.note_sent(made.parent, made.id);
     }
     if item.is_said() {
-        work.note_left_out(work.fork.next_message, &made.parent)?;
+        work.note_left_out(work.fork.next_message, made)?;
         work.keep_message(made, item.body.clone(), Some(id))?;
     } else if let Some(name) = SharedName::decode(&item.body).filter(|_| item.is_name()) {
         // A name that was only passed on to a new member decides nothing.

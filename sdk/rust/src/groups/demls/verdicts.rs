@@ -134,7 +134,7 @@ impl BranchWork<'_> {
         self.intents.complete(&removals, &Committed::NothingToDo, None)
     }
 
-    /// Somebody is back or keeps a role, and the author may have no device left that could be told.
+    /// Somebody is back or keeps a role, or this person does not get one, and the author may have no device left that could be told.
     fn tell_of_refusals(&mut self, notices: &[merge::Notice], me: &ClientId) {
         let Some(log) = self.decided_roster().filter(|_| self.follows_roster()) else { return };
         let (own, is_admin) =
@@ -152,6 +152,11 @@ impl BranchWork<'_> {
                 reason,
             } if is_told(*reason) && !log.holds(act) && *of != own => {
                 Some((log.author_of(entry).filter(|by| ![&own, of].contains(by))?, of))
+            }
+            merge::Notice::Refused { entry, act: act @ Act::Promote(of), reason }
+                if *reason != Refusal::TooOld && !log.holds(act) && *of == own =>
+            {
+                Some((log.author_of(entry).filter(|by| **by != own)?, of))
             }
             _ => None,
         });

@@ -201,8 +201,9 @@ impl<'a> BranchWork<'a> {
             self.fork.forget_proposals_to_leave();
         }
         self.record.fork = Some(self.fork.clone());
-        let has_new_status =
-            self.record_before.as_ref().and_then(GroupRecord::exclusion) != self.record.exclusion();
+        let before = self.record_before.as_ref();
+        let has_new_status = before.and_then(GroupRecord::exclusion) != self.record.exclusion()
+            || before.is_some_and(GroupRecord::is_unknown_to_gateway) != self.record.is_unknown_to_gateway();
         let changed = self.record_before.as_ref() != Some(&self.record);
         if changed {
             groups::write_record(self.db, &self.group, &self.record)?;
