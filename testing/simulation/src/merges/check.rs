@@ -178,6 +178,7 @@ impl Crew<'_> {
             && self.ledger.in_hindsight(post.knew).is(presence(post.author), Value::In) == Some(true)
             && !self.may_be_void(post)
             && (!post.is_late || has_stayed(post.author) && timelines.contains_key(&post.author));
+        let was_never_out = self.ledger.ever_since(Knowledge::AT_START).has_stayed(post.author);
         for reader in self.cast.devices() {
             let name = self.cast.name(reader);
             let lacks_it = timelines.get(&reader).is_some_and(|timeline| !timeline.contains_key(text));
@@ -193,7 +194,13 @@ impl Crew<'_> {
             if must_arrive && has_stayed(reader) && lacks_it && !may_lack_keys && !was_told {
                 faults.push(format!("delivery: {name} does not show {text} of {author}"));
             }
-            if since.is(presence(reader), Value::Out) == Some(true)
+            // A new invitation gives no access to what was written by somebody who had seen the removal.
+            let was_known_out = post.is_accepted
+                && was_never_out
+                && self.cast.members.contains(&self.cast.owner(reader))
+                && self.cast.siblings(reader).chain([reader]).all(|of| post.unlisted.contains(&of))
+                && self.ledger.in_hindsight(post.knew).is(presence(reader), Value::Out) == Some(true);
+            if (was_known_out || since.is(presence(reader), Value::Out) == Some(true))
                 && self.devices[reader.0].read.contains(text)
             {
                 faults.push(format!("secrecy: {name} was out, and has read {text} of {author}"));
@@ -206,7 +213,6 @@ impl Crew<'_> {
             faults.push(format!("fallback: {text} of {author} still waits"));
         }
         // A device whose person was out meanwhile may have skipped the entry.
-        let was_never_out = self.ledger.ever_since(Knowledge::AT_START).has_stayed(post.author);
         if must_arrive && was_never_out && own.is_some_and(|item| item.delivery != Delivery::Sent) {
             faults.push(format!("status: {author} does not show {text} as sent"));
         }
