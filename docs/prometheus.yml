@@ -25,7 +25,7 @@ scrape_configs:
     static_configs:
       - targets: ["gateway-1.example:7401"]
         labels: { namespace: concordat, pod: gateway-1 }
-  # Delete this job if you have no site.
+  # Delete this job if you have no site. The Prometheus at a site has only this job.
   - job_name: ship-gateways
     static_configs:
       - targets: ["ship.example:7401"]

@@ -1209,6 +1209,64 @@ tests:
           - { labels: '{alertname="ConcordatHandshakesFail",job="refusing"}', value: 1 }
           - { labels: '{alertname="ConcordatHandshakesFail",job="scanned"}', value: 1 }
           - { labels: '{alertname="ConcordatHandshakesFail",job="listening"}', value: 1 }
+  - name: handshakes that time out count as failed, and so do few at each of several gateways
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_groups{namespace="n",job="g",pod="a"}', values: '0x20' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="g",pod="a",result="timeout"}', values: '0+2x20' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="g",pod="b"}', values: '0x20' }
+      - { series: 'concordat_tls_handshakes_total{namespace="n",job="g",pod="b",result="timeout"}', values: '0+2x20' }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS{severity="critical",alertstate="firing",job="g"})
+        exp_samples: [{ labels: '{alertname="ConcordatClientsCannotConnect"}', value: 1 }]
+  - name: a gateway that lacks the revoked devices pages although no client reaches it
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_revocations_known{namespace="n",job="g",pod="a"}', values: '0x20' }
+      - { series: 'concordat_gateway_revocations_known{namespace="n",job="started",pod="a"}', values: '0x5 1x15' }
+    promql_expr_test:
+      - eval_time: 15m
+        expr: count by (job) (ALERTS{alertname="ConcordatAllClientsRefused",alertstate="firing"})
+        exp_samples: [{ labels: '{job="g"}', value: 1 }]
+  - name: a crash loop pages unless another process of the job stays up
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_groups{namespace="n",job="lone",pod="g1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
+      - { series: 'concordat_build_info{namespace="n",job="lone",pod="g1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
+      - { series: 'process_start_time_seconds{namespace="n",job="lone",pod="g1"}', values: '1 stale 2 stale 3 stale 4 stale 5 stale 6 stale 7 stale 8 stale' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="pair",pod="g1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
+      - { series: 'concordat_build_info{namespace="n",job="pair",pod="g1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
+      - { series: 'process_start_time_seconds{namespace="n",job="pair",pod="g1"}', values: '1 stale 2 stale 3 stale 4 stale 5 stale 6 stale 7 stale 8 stale' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="pair",pod="g2"}', values: '1x16' }
+      - { series: 'concordat_build_info{namespace="n",job="pair",pod="g2"}', values: '1x16' }
+      - { series: 'process_start_time_seconds{namespace="n",job="pair",pod="g2"}', values: '1x16' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="single",pod="n1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
+      - { series: 'concordat_build_info{namespace="n",job="single",pod="n1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
+      - { series: 'process_start_time_seconds{namespace="n",job="single",pod="n1"}', values: '1 stale 2 stale 3 stale 4 stale 5 stale 6 stale 7 stale 8 stale' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="single",pod="g1"}', values: '1x16' }
+      - { series: 'concordat_build_info{namespace="n",job="single",pod="g1"}', values: '1x16' }
+      - { series: 'process_start_time_seconds{namespace="n",job="single",pod="g1"}', values: '1x16' }
+      - { series: 'process_start_time_seconds{namespace="n",job="other",pod="x"}', values: '1+1x16' }
+    promql_expr_test:
+      - eval_time: 15m
+        expr: count by (job) (ALERTS{alertname="ConcordatProcessRestarting"})
+        exp_samples: [{ labels: '{job="lone"}', value: 1 }, { labels: '{job="pair"}', value: 1 }, { labels: '{job="single"}', value: 1 }]
+    alert_rule_test:
+      - { eval_time: 5m, alertname: ConcordatProcessRestarting, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: ConcordatCrashLoop
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: lone }
+            exp_annotations:
+              summary: No gateway or no node of lone stays up
+              description: Those that run have each started more than three times in 15 minutes. Read the logs of their previous runs.
+              runbook: docs/operate/alerts.md#concordatcrashloop
+          - exp_labels: { severity: critical, namespace: n, job: single }
+            exp_annotations:
+              summary: No gateway or no node of single stays up
+              description: Those that run have each started more than three times in 15 minutes. Read the logs of their previous runs.
+              runbook: docs/operate/alerts.md#concordatcrashloop
   - name: the texts of the alerts about handshakes
     interval: 1m
     input_series:

@@ -332,15 +332,15 @@ groups:
           group by (namespace, job, pod) (concordat:gateways:serving
             or (concordat:gateways:autonomous and on (namespace, job) (concordat:gateways:serving and concordat:gateways:autonomous))
             or (concordat:gateways:ordinary and on (namespace, job) (concordat:gateways:serving unless concordat:gateways:autonomous)))
-      - record: concordat:gateways:refused_handshakes:rate5m
+      - record: concordat:gateways:failed_handshakes:rate5m
         expr: |
-          sum by (namespace, job, pod) (rate(concordat_tls_handshakes_total{result="refused"}[5m]))
+          sum by (namespace, job, pod) (rate(concordat_tls_handshakes_total{result=~"refused|timeout"}[5m]))
             and on (namespace, job, pod) concordat_gateway_groups
       - alert: ConcordatClientsCannotConnect
         expr: |
-          group by (namespace, job) ((concordat:gateways:refused_handshakes:rate5m > 0.05
-              or (rate(concordat_tls_handshakes_total{result="shed"}[5m]) > 0 and on (namespace, job, pod) concordat_gateway_groups))
-            unless on (namespace, job, pod) concordat:gateways:covered)
+          sum by (namespace, job) (concordat:gateways:failed_handshakes:rate5m unless concordat:gateways:covered) > 0.05
+            or group by (namespace, job) (rate(concordat_tls_handshakes_total{result="shed"}[5m]) > 0
+              and on (namespace, job, pod) concordat_gateway_groups unless on (namespace, job, pod) concordat:gateways:covered)
         for: 10m
         labels: { severity: critical }
         annotations:
@@ -349,7 +349,7 @@ groups:
           runbook: docs/operate/alerts.md#concordatclientscannotconnect
       - alert: ConcordatHandshakesFail
         expr: |
-          concordat:gateways:refused_handshakes:rate5m > 0.05
+          concordat:gateways:failed_handshakes:rate5m > 0.05
             > sum by (namespace, job, pod) (rate(concordat_tls_handshakes_total{result="done"}[5m]))
         for: 10m
         labels: { severity: warning }
@@ -359,8 +359,8 @@ groups:
           runbook: docs/operate/alerts.md#concordathandshakesfail
       - alert: ConcordatAllClientsRefused
         expr: |
-          sum by (namespace, job, pod) (rate(concordat_gateway_access_refusals_total{why=~"unauthenticated|revocations_unknown"}[5m])) > 0.1
-            unless concordat:gateways:covered
+          (sum by (namespace, job, pod) (rate(concordat_gateway_access_refusals_total{why=~"unauthenticated|revocations_unknown"}[5m])) > 0.1
+            or group by (namespace, job, pod) (concordat_gateway_revocations_known == 0)) unless concordat:gateways:covered
         for: 10m
         labels: { severity: critical }
         annotations:
@@ -595,3 +595,29 @@ groups:
           summary: "{{ $labels.pod }} rejected its new certificate, key or CA"
           description: The process keeps using the old files until they expire.
           runbook: docs/operate/alerts.md#concordatcertificaterefused
+  # A process in a crash loop answers some scrapes, and each of them resets the timer of the other alerts.
+  - name: concordat-restarts
+    rules:
+      - record: concordat:restarting
+        expr: |
+          group by (namespace, job, pod) (changes(process_start_time_seconds[15m]) > 3
+            and on (namespace, job, pod) present_over_time(concordat_build_info[15m]))
+      - alert: ConcordatProcessRestarting
+        expr: concordat:restarting
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.pod }} keeps restarting"
+          description: It has started more than three times in 15 minutes. Read the log of its previous run.
+          runbook: docs/operate/alerts.md#concordatprocessrestarting
+      - alert: ConcordatCrashLoop
+        expr: |
+          group by (namespace, job) (present_over_time(concordat_gateway_groups[15m]) and on (namespace, job, pod) concordat:restarting)
+            unless on (namespace, job) (concordat_gateway_groups unless on (namespace, job, pod) concordat:restarting)
+            or (group by (namespace, job) (present_over_time(concordat_raft_has_quorum[15m]) and on (namespace, job, pod) concordat:restarting)
+              unless on (namespace, job) (concordat_raft_has_quorum unless on (namespace, job, pod) concordat:restarting)
+              unless last_over_time(concordat:nodes:share[15m]) < 0.5)
+        labels: { severity: critical }
+        annotations:
+          summary: No gateway or no node of {{ $labels.job }} stays up
+          description: Those that run have each started more than three times in 15 minutes. Read the logs of their previous runs.
+          runbook: docs/operate/alerts.md#concordatcrashloop
