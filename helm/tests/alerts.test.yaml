@@ -1220,52 +1220,68 @@ tests:
       - eval_time: 20m
         expr: count by (alertname) (ALERTS{severity="critical",alertstate="firing",job="g"})
         exp_samples: [{ labels: '{alertname="ConcordatClientsCannotConnect"}', value: 1 }]
-  - name: a gateway that lacks the revoked devices pages although no client reaches it
+  - name: gateways page if none is ready, for which none needs the leaders
     interval: 1m
     input_series:
-      - { series: 'concordat_gateway_revocations_known{namespace="n",job="g",pod="a"}', values: '0x20' }
-      - { series: 'concordat_gateway_revocations_known{namespace="n",job="started",pod="a"}', values: '0x5 1x15' }
-    promql_expr_test:
-      - eval_time: 15m
-        expr: count by (job) (ALERTS{alertname="ConcordatAllClientsRefused",alertstate="firing"})
-        exp_samples: [{ labels: '{job="g"}', value: 1 }]
-  - name: a crash loop pages unless another process of the job stays up
+      - { series: 'concordat_gateway_groups{namespace="n",job="foreign",pod="a"}', values: '0x6' }
+      - { series: 'concordat_ready{namespace="n",job="foreign",pod="a",component="identity"}', values: '0x6' }
+      - { series: 'concordat_ready{namespace="n",job="foreign",pod="a",component="cluster"}', values: '1x6' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="pair",pod="a"}', values: '0x6' }
+      - { series: 'concordat_ready{namespace="n",job="pair",pod="a",component="identity"}', values: '0x6' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="pair",pod="b"}', values: '0x6' }
+      - { series: 'concordat_ready{namespace="n",job="pair",pod="b",component="identity"}', values: '1x6' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="cut-off",pod="a"}', values: '0x6' }
+      - { series: 'concordat_ready{namespace="n",job="cut-off",pod="a",component="leaders"}', values: '0x6' }
+      - { series: 'concordat_ready{namespace="n",job="cut-off",pod="a",component="cluster"}', values: '1x6' }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ConcordatGatewaysNotReady
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: n, job: foreign }
+            exp_annotations:
+              summary: No gateway of foreign is ready
+              description: The gateways run, but load balancers send them no clients. Their /readyz gives the reason.
+              runbook: docs/operate/alerts.md#concordatgatewaysnotready
+  - name: a crash loop pages, also at the longest back-off of Kubernetes, and rolling restarts and one outage do not
     interval: 1m
     input_series:
-      - { series: 'concordat_gateway_groups{namespace="n",job="lone",pod="g1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
-      - { series: 'concordat_build_info{namespace="n",job="lone",pod="g1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
-      - { series: 'process_start_time_seconds{namespace="n",job="lone",pod="g1"}', values: '1 stale 2 stale 3 stale 4 stale 5 stale 6 stale 7 stale 8 stale' }
-      - { series: 'concordat_gateway_groups{namespace="n",job="pair",pod="g1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
-      - { series: 'concordat_build_info{namespace="n",job="pair",pod="g1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
-      - { series: 'process_start_time_seconds{namespace="n",job="pair",pod="g1"}', values: '1 stale 2 stale 3 stale 4 stale 5 stale 6 stale 7 stale 8 stale' }
-      - { series: 'concordat_gateway_groups{namespace="n",job="pair",pod="g2"}', values: '1x16' }
-      - { series: 'concordat_build_info{namespace="n",job="pair",pod="g2"}', values: '1x16' }
-      - { series: 'process_start_time_seconds{namespace="n",job="pair",pod="g2"}', values: '1x16' }
-      - { series: 'concordat_raft_has_quorum{namespace="n",job="single",pod="n1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
-      - { series: 'concordat_build_info{namespace="n",job="single",pod="n1"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale' }
-      - { series: 'process_start_time_seconds{namespace="n",job="single",pod="n1"}', values: '1 stale 2 stale 3 stale 4 stale 5 stale 6 stale 7 stale 8 stale' }
-      - { series: 'concordat_gateway_groups{namespace="n",job="single",pod="g1"}', values: '1x16' }
-      - { series: 'concordat_build_info{namespace="n",job="single",pod="g1"}', values: '1x16' }
-      - { series: 'process_start_time_seconds{namespace="n",job="single",pod="g1"}', values: '1x16' }
-      - { series: 'process_start_time_seconds{namespace="n",job="other",pod="x"}', values: '1+1x16' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="backoff",pod="a"}', values: '1 stale stale stale stale stale 1 stale stale stale stale stale 1 stale stale stale stale stale 1 stale stale stale stale stale 1' }
+      - { series: 'concordat_build_info{namespace="n",job="backoff",pod="a"}', values: '1 stale stale stale stale stale 1 stale stale stale stale stale 1 stale stale stale stale stale 1 stale stale stale stale stale 1' }
+      - { series: 'process_start_time_seconds{namespace="n",job="backoff",pod="a"}', values: '1 stale stale stale stale stale 2 stale stale stale stale stale 3 stale stale stale stale stale 4 stale stale stale stale stale 5' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="backoff",pod="b"}', values: 'stale stale stale 1 stale stale stale stale stale 1 stale stale stale stale stale 1 stale stale stale stale stale 1 stale stale stale' }
+      - { series: 'concordat_build_info{namespace="n",job="backoff",pod="b"}', values: 'stale stale stale 1 stale stale stale stale stale 1 stale stale stale stale stale 1 stale stale stale stale stale 1 stale stale stale' }
+      - { series: 'process_start_time_seconds{namespace="n",job="backoff",pod="b"}', values: 'stale stale stale 2 stale stale stale stale stale 3 stale stale stale stale stale 4 stale stale stale stale stale 5 stale stale stale' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="rolled",pod="a"}', values: '1 stale 1 1 1 1 stale 1 1 1 1 stale 1 1 1 1 stale 1 1 1 1 stale 1 1 1' }
+      - { series: 'concordat_build_info{namespace="n",job="rolled",pod="a"}', values: '1 stale 1 1 1 1 stale 1 1 1 1 stale 1 1 1 1 stale 1 1 1 1 stale 1 1 1' }
+      - { series: 'process_start_time_seconds{namespace="n",job="rolled",pod="a"}', values: '1 stale 2 2 2 2 stale 3 3 3 3 stale 4 4 4 4 stale 5 5 5 5 stale 6 6 6' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="rolled",pod="b"}', values: '1 1 1 stale 1 1 1 1 stale 1 1 1 1 stale 1 1 1 1 stale 1 1 1 1 stale 1' }
+      - { series: 'concordat_build_info{namespace="n",job="rolled",pod="b"}', values: '1 1 1 stale 1 1 1 1 stale 1 1 1 1 stale 1 1 1 1 stale 1 1 1 1 stale 1' }
+      - { series: 'process_start_time_seconds{namespace="n",job="rolled",pod="b"}', values: '1 1 1 stale 2 2 2 2 stale 3 3 3 3 stale 4 4 4 4 stale 5 5 5 5 stale 6' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="once",pod="a"}', values: '1 1 1 1 1 stale stale stale stale stale stale stale stale stale stale 1 1 1 1 1 1 1 1 1 1' }
+      - { series: 'concordat_build_info{namespace="n",job="once",pod="a"}', values: '1 1 1 1 1 stale stale stale stale stale stale stale stale stale stale 1 1 1 1 1 1 1 1 1 1' }
+      - { series: 'process_start_time_seconds{namespace="n",job="once",pod="a"}', values: '1 1 1 1 1 stale stale stale stale stale stale stale stale stale stale 2 2 2 2 2 2 2 2 2 2' }
+      - { series: 'concordat_raft_has_quorum{namespace="n",job="node",pod="a"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1' }
+      - { series: 'concordat_build_info{namespace="n",job="node",pod="a"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1' }
+      - { series: 'process_start_time_seconds{namespace="n",job="node",pod="a"}', values: '1 stale 2 stale 3 stale 4 stale 5 stale 6 stale 7 stale 8 stale 9 stale 10 stale 11 stale 12 stale 13' }
+      - { series: 'process_start_time_seconds{namespace="n",job="other",pod="a"}', values: '1+1x24' }
     promql_expr_test:
-      - eval_time: 15m
-        expr: count by (job) (ALERTS{alertname="ConcordatProcessRestarting"})
-        exp_samples: [{ labels: '{job="lone"}', value: 1 }, { labels: '{job="pair"}', value: 1 }, { labels: '{job="single"}', value: 1 }]
+      - eval_time: 24m
+        expr: group by (job) (ALERTS{alertname="ConcordatProcessRestarting"})
+        exp_samples: [{ labels: '{job="backoff"}', value: 1 }, { labels: '{job="rolled"}', value: 1 }, { labels: '{job="node"}', value: 1 }]
     alert_rule_test:
       - { eval_time: 5m, alertname: ConcordatProcessRestarting, exp_alerts: [] }
-      - eval_time: 15m
+      - eval_time: 24m
         alertname: ConcordatCrashLoop
         exp_alerts:
-          - exp_labels: { severity: critical, namespace: n, job: lone }
+          - exp_labels: { severity: critical, namespace: n, job: backoff }
             exp_annotations:
-              summary: No gateway or no node of lone stays up
-              description: Those that run have each started more than three times in 15 minutes. Read the logs of their previous runs.
+              summary: The gateways or the nodes of backoff do not stay up
+              description: All of them were down three times in 30 minutes. Read the logs of their previous runs.
               runbook: docs/operate/alerts.md#concordatcrashloop
-          - exp_labels: { severity: critical, namespace: n, job: single }
+          - exp_labels: { severity: critical, namespace: n, job: node }
             exp_annotations:
-              summary: No gateway or no node of single stays up
-              description: Those that run have each started more than three times in 15 minutes. Read the logs of their previous runs.
+              summary: The gateways or the nodes of node do not stay up
+              description: All of them were down three times in 30 minutes. Read the logs of their previous runs.
               runbook: docs/operate/alerts.md#concordatcrashloop
   - name: the texts of the alerts about handshakes
     interval: 1m

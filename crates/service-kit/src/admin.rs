@@ -147,8 +147,8 @@ pub async fn serve_with_status(
     let mut app = Router::new()
         .route("/livez", get(|| async { "alive\n" }))
         .route("/readyz", get(readyz))
-        .with_state(readiness)
-        .route("/metrics", get(render).with_state(metrics));
+        .with_state(readiness.clone())
+        .route("/metrics", get(render).with_state((metrics, readiness)));
     if let Some(page) = status {
         app = app.route(
             "/status",
@@ -187,7 +187,8 @@ async fn readyz(State(readiness): State<Readiness>, RawQuery(query): RawQuery) -
     (if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, report)
 }
 
-async fn render(State(handle): State<PrometheusHandle>) -> Response {
+async fn render(State((handle, readiness)): State<(PrometheusHandle, Readiness)>) -> Response {
+    readiness.0.borrow().iter().for_each(|(name, state)| metrics::ready(name, state.is_ok()));
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics::render(&handle)).into_response()
 }
 

@@ -8,6 +8,7 @@ use metrics_process::Collector;
 
 /// What the process was built from. Always 1; the labels say it.
 pub(crate) const BUILD_INFO: &str = "concordat_build_info";
+const READY: &str = "concordat_ready";
 /// The commit, if whoever built the program named it.
 const REVISION: Option<&str> = option_env!("CONCORDAT_REVISION");
 
@@ -90,10 +91,15 @@ pub fn recorder() -> Result<PrometheusHandle, RecorderError> {
         .map_err(|error| RecorderError(error.to_string()))?;
     Collector::default().describe();
     describe_gauge!(BUILD_INFO, "Version and revision of this build");
+    describe_gauge!(READY, "1 while a component of /readyz is ready, else 0");
     let revision = REVISION.unwrap_or("unknown");
     gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION"), "revision" => revision).set(1.0);
     *installed = Some(handle.clone());
     Ok(handle)
+}
+
+pub(crate) fn ready(component: &'static str, is_ready: bool) {
+    gauge!(READY, "component" => component).set(f64::from(is_ready));
 }
 
 /// Everything that is measured, and what the operating system says about the process (`process_*`), as Prometheus reads it.

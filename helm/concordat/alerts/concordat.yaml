@@ -296,7 +296,7 @@ groups:
   # Only sites (gateways with --away-days) export concordat_gateway_line_up. For them a missing quorum and open branches are normal.
   - name: concordat-gateway
     rules:
-      - alert: ConcordatGatewaysSilent
+      - record: concordat:gateways:silent
         # A Prometheus that scrapes nodes is not at a disconnected site, and cannot tell its silence from a cut uplink, unless the nodes
         # are in the same release. In the job `concordat`, a gateway that has never answered is taken for an ordinary one if there are nodes.
         expr: |
@@ -308,12 +308,46 @@ groups:
                   or (concordat:gateways:up{job="concordat"} and on (namespace) concordat:nodes:known))
                 unless on (namespace, job, pod) concordat:gateways:autonomous)
               unless on (namespace, job) concordat:gateways:ordinary)
+      - alert: ConcordatGatewaysSilent
+        expr: concordat:gateways:silent
         for: 3m
         labels: { severity: critical }
         annotations:
           summary: No gateway of {{ $labels.job }} reports metrics
           description: The gateways are down, hung or not being scraped. Their clients can neither send nor read.
           runbook: docs/operate/alerts.md#concordatgatewayssilent
+      # 1 while a job is out, else 0. Processes in a crash loop answer some scrapes, and each of them resets the timer of the other alerts.
+      - record: concordat:jobs:out
+        expr: |
+          concordat:gateways:silent or (concordat:nodes:silent unless concordat:nodes:dispensable)
+            or 0 * group by (namespace, job) (concordat_build_info)
+      - alert: ConcordatCrashLoop
+        expr: changes(concordat:jobs:out[30m]) > 4 and avg_over_time(concordat:jobs:out[30m]) > 0.1
+        labels: { severity: critical }
+        annotations:
+          summary: The gateways or the nodes of {{ $labels.job }} do not stay up
+          description: All of them were down three times in 30 minutes. Read the logs of their previous runs.
+          runbook: docs/operate/alerts.md#concordatcrashloop
+      - alert: ConcordatProcessRestarting
+        expr: |
+          group by (namespace, job, pod) (changes(process_start_time_seconds[30m]) > 3
+            and on (namespace, job, pod) present_over_time(concordat_build_info[30m]))
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.pod }} keeps restarting"
+          description: It has started more than three times in 30 minutes. Read the log of its previous run.
+          runbook: docs/operate/alerts.md#concordatprocessrestarting
+      - alert: ConcordatGatewaysNotReady
+        # As in the chart's probe, a gateway needs no leaders to be ready.
+        expr: |
+          max by (namespace, job) (min by (namespace, job, pod) (concordat_ready{component!="leaders"})
+            and on (namespace, job, pod) concordat_gateway_groups) == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: No gateway of {{ $labels.job }} is ready
+          description: The gateways run, but load balancers send them no clients. Their /readyz gives the reason.
+          runbook: docs/operate/alerts.md#concordatgatewaysnotready
       - alert: ConcordatGatewayDown
         expr: |
           up == 0 and on (namespace, job, pod) (present_over_time(concordat_gateway_groups[1d]) or concordat:gateways:up)
@@ -359,8 +393,8 @@ groups:
           runbook: docs/operate/alerts.md#concordathandshakesfail
       - alert: ConcordatAllClientsRefused
         expr: |
-          (sum by (namespace, job, pod) (rate(concordat_gateway_access_refusals_total{why=~"unauthenticated|revocations_unknown"}[5m])) > 0.1
-            or group by (namespace, job, pod) (concordat_gateway_revocations_known == 0)) unless concordat:gateways:covered
+          sum by (namespace, job, pod) (rate(concordat_gateway_access_refusals_total{why=~"unauthenticated|revocations_unknown"}[5m])) > 0.1
+            unless concordat:gateways:covered
         for: 10m
         labels: { severity: critical }
         annotations:
@@ -595,29 +629,3 @@ groups:
           summary: "{{ $labels.pod }} rejected its new certificate, key or CA"
           description: The process keeps using the old files until they expire.
           runbook: docs/operate/alerts.md#concordatcertificaterefused
-  # A process in a crash loop answers some scrapes, and each of them resets the timer of the other alerts.
-  - name: concordat-restarts
-    rules:
-      - record: concordat:restarting
-        expr: |
-          group by (namespace, job, pod) (changes(process_start_time_seconds[15m]) > 3
-            and on (namespace, job, pod) present_over_time(concordat_build_info[15m]))
-      - alert: ConcordatProcessRestarting
-        expr: concordat:restarting
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.pod }} keeps restarting"
-          description: It has started more than three times in 15 minutes. Read the log of its previous run.
-          runbook: docs/operate/alerts.md#concordatprocessrestarting
-      - alert: ConcordatCrashLoop
-        expr: |
-          group by (namespace, job) (present_over_time(concordat_gateway_groups[15m]) and on (namespace, job, pod) concordat:restarting)
-            unless on (namespace, job) (concordat_gateway_groups unless on (namespace, job, pod) concordat:restarting)
-            or (group by (namespace, job) (present_over_time(concordat_raft_has_quorum[15m]) and on (namespace, job, pod) concordat:restarting)
-              unless on (namespace, job) (concordat_raft_has_quorum unless on (namespace, job, pod) concordat:restarting)
-              unless last_over_time(concordat:nodes:share[15m]) < 0.5)
-        labels: { severity: critical }
-        annotations:
-          summary: No gateway or no node of {{ $labels.job }} stays up
-          description: Those that run have each started more than three times in 15 minutes. Read the logs of their previous runs.
-          runbook: docs/operate/alerts.md#concordatcrashloop

@@ -12,7 +12,7 @@ fn exported() -> BTreeSet<String> {
         .chain(storage)
         .chain(gateway)
         .chain(tls)
-        .chain(["concordat_build_info"])
+        .chain(["concordat_build_info", "concordat_ready"])
         .flat_map(|name| ["", "_bucket", "_sum", "_count"].map(|suffix| format!("{name}{suffix}")))
         .collect()
 }

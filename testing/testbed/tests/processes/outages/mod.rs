@@ -169,6 +169,20 @@ async fn a_gateway_that_is_cut_off_from_healthy_nodes_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_answers_but_is_never_ready_pages() {
+    let cluster = Cluster::start(one_node(1)).await.unwrap();
+    let gateway = cluster.gateways().remove(0);
+    cluster.node(1).service().kill().await.unwrap();
+    gateway.service().kill().await.unwrap();
+    gateway.service().start().unwrap();
+    gateway.service().wait_live().await.unwrap();
+    let mut history = History::default();
+    history.record(&cluster, 10, async {}).await;
+    history.expect(r#"ALERTS{alertname="ConcordatGatewaysNotReady",alertstate="firing"}"#.into(), true);
+    history.check();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failing_handshakes_page() {
     let day = Day::of(one_node(1)).await;
     let gateway = day.cluster.gateways().remove(0);
