@@ -195,10 +195,12 @@ impl Base {
             // A new member may have received this older name, and be unable to decrypt the current one.
             let is_outdated = valid.as_ref().is_some_and(|valid| name < *valid && name.text != valid.text);
             is_outdated || (judgement.is_missed && *valid == Some(name))
-        } else if let Some(valid) =
-            valid.as_mut().filter(|valid| name >= **valid && name.is_in_reach(Some(valid)))
+        } else if let Some(valid) = valid
+            .as_mut()
+            .filter(|valid| valid.version > 0 && name >= **valid && name.is_in_reach(Some(valid)))
         {
-            // Older clients have taken the rejected name, and give it up only for a higher version.
+            // Older clients have taken the rejected name, and give it up only for a higher version. An unverified name gets none, because
+            // every earlier name would then count as skipped, and outrank the later ones.
             if name > *valid {
                 let first =
                     skipped.as_ref().map_or(valid.version.saturating_add(1), |versions| versions.start);
@@ -238,6 +240,16 @@ mod tests {
         let mut record = GroupRecord::new(Status::Active, GroupKind::Demls, Policy::default(), at);
         record.name = Some(name.clone());
         Base::new(GroupId::new("group").unwrap(), record, Vec::new())
+    }
+
+    #[test]
+    fn a_rejected_name_gives_no_rank_to_an_unverified_name_or_an_earlier_one() {
+        let name = |version: u64| SharedName { version, text: version.to_string() };
+        let mut base = base_with(&name(20).unverified());
+        for (version, holds) in [(30, false), (10, true)] {
+            base.decide_name(name(version), b"ann", &Judgement { holds, is_missed: false, may_retell: true });
+            assert!(base.shown_name() < Some(name(20)));
+        }
     }
 
     /// The log records four names in every order, and rejects any of them. An older client takes the highest version that it reads.
