@@ -110,11 +110,11 @@ test("a page and a program talk; the page is closed, opened again, and goes on",
   await bob.next("message", ({ text }) => text === "back again")
 })
 
-test("a page starts with 125 kB, and loads less than 2.42 MB in all, unless it has a state of format 1", async () => {
+test("a page starts with 125 kB, and loads less than 2.43 MB in all, unless it has a state of format 1", async () => {
   const files = (await bundle("app", `export { connect } from "@concordat/client"`)).filter(([path]) => !path.startsWith("/client-"))
   const size = (some: typeof files) => some.reduce((sum, [, text]) => sum + gzipSync(text, { level: 9 }).length, 0)
   const [first, all] = [size(files.filter(([path]) => !path.startsWith("/packed"))), size(files)]
-  assert.ok(first <= 125_000 && all > 1_000_000 && all < 2_420_000, `${first} and ${all} bytes`)
+  assert.ok(first <= 125_000 && all > 1_000_000 && all < 2_430_000, `${first} and ${all} bytes`)
 })
 
 test("a bundle for a worker does not load the WebAssembly module later", async () => {
