@@ -7,6 +7,7 @@
 # has its own.
 global:
   scrape_interval: 15s
+  evaluation_interval: 15s
 
 rule_files:
   - ../helm/concordat/alerts/concordat.yaml

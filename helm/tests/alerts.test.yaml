@@ -1223,6 +1223,9 @@ tests:
   - name: gateways page if none is ready, for which none needs the leaders
     interval: 1m
     input_series:
+      - { series: 'concordat_gateway_groups{namespace="n",job="upgrade",pod="old"}', values: '0x6' }
+      - { series: 'concordat_gateway_groups{namespace="n",job="upgrade",pod="new"}', values: '0x6' }
+      - { series: 'concordat_ready{namespace="n",job="upgrade",pod="new",component="cluster"}', values: '0x6' }
       - { series: 'concordat_gateway_groups{namespace="n",job="foreign",pod="a"}', values: '0x6' }
       - { series: 'concordat_ready{namespace="n",job="foreign",pod="a",component="identity"}', values: '0x6' }
       - { series: 'concordat_ready{namespace="n",job="foreign",pod="a",component="cluster"}', values: '1x6' }
@@ -1276,13 +1279,26 @@ tests:
           - exp_labels: { severity: critical, namespace: n, job: backoff }
             exp_annotations:
               summary: The gateways or the nodes of backoff do not stay up
-              description: All of them were down three times in 30 minutes. Read the logs of their previous runs.
+              description: All of them keep going down. Read the logs of their previous runs.
               runbook: docs/operate/alerts.md#concordatcrashloop
           - exp_labels: { severity: critical, namespace: n, job: node }
             exp_annotations:
               summary: The gateways or the nodes of node do not stay up
-              description: All of them were down three times in 30 minutes. Read the logs of their previous runs.
+              description: All of them keep going down. Read the logs of their previous runs.
               runbook: docs/operate/alerts.md#concordatcrashloop
+  - name: a crash loop that answers every scrape pages, unless another process of the job stays up
+    interval: 1m
+    input_series:
+      - { series: 'concordat_build_info{namespace="n",job="lone",pod="a"}', values: '1x12' }
+      - { series: 'process_start_time_seconds{namespace="n",job="lone",pod="a"}', values: '1+1x12' }
+      - { series: 'concordat_build_info{namespace="n",job="pair",pod="a"}', values: '1x12' }
+      - { series: 'process_start_time_seconds{namespace="n",job="pair",pod="a"}', values: '1+1x12' }
+      - { series: 'concordat_build_info{namespace="n",job="pair",pod="b"}', values: '1x12' }
+      - { series: 'process_start_time_seconds{namespace="n",job="pair",pod="b"}', values: '1x12' }
+    promql_expr_test:
+      - eval_time: 12m
+        expr: count by (job) (ALERTS{alertname="ConcordatCrashLoop"})
+        exp_samples: [{ labels: '{job="lone"}', value: 1 }]
   - name: the texts of the alerts about handshakes
     interval: 1m
     input_series:

@@ -322,11 +322,16 @@ groups:
           concordat:gateways:silent or (concordat:nodes:silent unless concordat:nodes:dispensable)
             or 0 * group by (namespace, job) (concordat_build_info)
       - alert: ConcordatCrashLoop
-        expr: changes(concordat:jobs:out[30m]) > 4 and avg_over_time(concordat:jobs:out[30m]) > 0.1
+        # The outages of a fast loop can fall between the scrapes, so its starts are counted too.
+        expr: |
+          (changes(concordat:jobs:out[30m]) > 4 and avg_over_time(concordat:jobs:out[30m]) > 0.1)
+            or (min by (namespace, job) (changes(process_start_time_seconds[30m])
+              and on (namespace, job, pod) present_over_time(concordat_build_info[30m])) > 10
+              unless last_over_time(concordat:nodes:share[30m]) < 0.5)
         labels: { severity: critical }
         annotations:
           summary: The gateways or the nodes of {{ $labels.job }} do not stay up
-          description: All of them were down three times in 30 minutes. Read the logs of their previous runs.
+          description: All of them keep going down. Read the logs of their previous runs.
           runbook: docs/operate/alerts.md#concordatcrashloop
       - alert: ConcordatProcessRestarting
         expr: |
@@ -338,10 +343,10 @@ groups:
           description: It has started more than three times in 30 minutes. Read the log of its previous run.
           runbook: docs/operate/alerts.md#concordatprocessrestarting
       - alert: ConcordatGatewaysNotReady
-        # As in the chart's probe, a gateway needs no leaders to be ready.
+        # As in the chart's probe, a gateway needs no leaders to be ready. An older one without the metric counts as ready.
         expr: |
-          max by (namespace, job) (min by (namespace, job, pod) (concordat_ready{component!="leaders"})
-            and on (namespace, job, pod) concordat_gateway_groups) == 0
+          max by (namespace, job) ((min by (namespace, job, pod) (concordat_ready{component!="leaders"})
+            and on (namespace, job, pod) concordat_gateway_groups) or group by (namespace, job, pod) (concordat_gateway_groups)) == 0
         for: 5m
         labels: { severity: critical }
         annotations:
