@@ -416,12 +416,21 @@ groups:
           summary: Gateway {{ $labels.pod }} cannot authenticate most calls
           description: Either new tokens are refused while older ones still work, or somebody keeps calling without a valid token.
           runbook: docs/operate/alerts.md#concordatmanycallsrefused
-      - alert: ConcordatGatewayUnavailable
-        # Only the shards of the gateway's own region. Shard 0, the directory, is in the region of main/1.
+      # Only the shards of the gateway's own region. Shard 0, the directory, is in the region of main/1.
+      - record: concordat:gateways:own_shard_mode
         expr: |
-          concordat_gateway_shard_mode == 3 unless on (namespace, job, instance, pod) concordat_gateway_line_up
+          concordat_gateway_shard_mode unless on (namespace, job, instance, pod) concordat_gateway_line_up
             unless on (namespace, job, instance, pod, shard) concordat_gateway_shard_info{own="false"}
             unless (concordat_gateway_shard_mode{shard="0"} and on (namespace, job, instance, pod) concordat_gateway_shard_info{cell="main/1",own="false"})
+      - alert: ConcordatQuorumFlapping
+        expr: min by (namespace, job, shard) (changes(concordat_gateway_shard_mode[30m]) and concordat:gateways:own_shard_mode) > 10
+        labels: { severity: critical }
+        annotations:
+          summary: The gateways of {{ $labels.job }} keep losing the quorum of shard {{ $labels.shard }}
+          description: Each outage is too short for the other alerts, but submissions wait for it. Look for nodes that restart, and for packet loss.
+          runbook: docs/operate/alerts.md#concordatquorumflapping
+      - alert: ConcordatGatewayUnavailable
+        expr: concordat:gateways:own_shard_mode == 3
         for: 1m
         labels: { severity: critical }
         annotations:
