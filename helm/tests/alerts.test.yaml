@@ -1299,23 +1299,23 @@ tests:
       - eval_time: 12m
         expr: count by (job) (ALERTS{alertname="ConcordatCrashLoop"})
         exp_samples: [{ labels: '{job="lone"}', value: 1 }]
-  - name: a quorum that all running gateways keep losing pages, except at a site
+  - name: a gateway that keeps losing the quorum between the scrapes pages, except at a site
     interval: 1m
     input_series:
-      - { series: 'concordat_gateway_shard_mode{namespace="n",job="all",pod="a",shard="1"}', values: '1 3 1 3 1 3 1 3 1 3 1 3 1' }
-      - { series: 'concordat_gateway_shard_mode{namespace="n",job="all",pod="dead",shard="1"}', values: '1 stale' }
-      - { series: 'concordat_gateway_shard_mode{namespace="n",job="one",pod="a",shard="1"}', values: '1 3 1 3 1 3 1 3 1 3 1 3 1' }
-      - { series: 'concordat_gateway_shard_mode{namespace="n",job="one",pod="b",shard="1"}', values: '1x12' }
-      - { series: 'concordat_gateway_shard_mode{namespace="n",job="rolled",pod="a",shard="1"}', values: '1 3 1 3 1 3 1x6' }
-      - { series: 'concordat_gateway_shard_mode{namespace="n",job="ship",pod="a",shard="1"}', values: '1 3 1 3 1 3 1 3 1 3 1 3 1' }
-      - { series: 'concordat_gateway_line_up{namespace="n",job="ship",pod="a"}', values: '1x12' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="g",pod="a",shard="1"}', values: '1x12' }
+      - { series: 'concordat_gateway_mode_changes_total{namespace="n",job="g",pod="a",shard="1",mode="unavailable"}', values: '1+1x12' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="g",pod="seldom",shard="1"}', values: '1x12' }
+      - { series: 'concordat_gateway_mode_changes_total{namespace="n",job="g",pod="seldom",shard="1",mode="unavailable"}', values: '1 2 3 4 4x8' }
+      - { series: 'concordat_gateway_shard_mode{namespace="n",job="g",pod="ship",shard="1"}', values: '1x12' }
+      - { series: 'concordat_gateway_mode_changes_total{namespace="n",job="g",pod="ship",shard="1",mode="unavailable"}', values: '1+1x12' }
+      - { series: 'concordat_gateway_line_up{namespace="n",job="g",pod="ship"}', values: '1x12' }
     alert_rule_test:
       - eval_time: 12m
         alertname: ConcordatQuorumFlapping
         exp_alerts:
-          - exp_labels: { severity: critical, namespace: n, job: all, shard: "1" }
+          - exp_labels: { severity: critical, namespace: n, job: g, pod: a, shard: "1" }
             exp_annotations:
-              summary: The gateways of all keep losing the quorum of shard 1
+              summary: Gateway a keeps losing the quorum of shard 1
               description: Each outage is too short for the other alerts, but submissions wait for it. Look for nodes that restart, and for packet loss.
               runbook: docs/operate/alerts.md#concordatquorumflapping
   - name: the texts of the alerts about handshakes

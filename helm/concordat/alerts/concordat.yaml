@@ -423,10 +423,12 @@ groups:
             unless on (namespace, job, instance, pod, shard) concordat_gateway_shard_info{own="false"}
             unless (concordat_gateway_shard_mode{shard="0"} and on (namespace, job, instance, pod) concordat_gateway_shard_info{cell="main/1",own="false"})
       - alert: ConcordatQuorumFlapping
-        expr: min by (namespace, job, shard) (changes(concordat_gateway_shard_mode[30m]) and concordat:gateways:own_shard_mode) > 10
+        expr: |
+          sum by (namespace, job, pod, shard) (increase(concordat_gateway_mode_changes_total{mode="unavailable"}[30m])) > 5.5
+            and on (namespace, job, pod, shard) concordat:gateways:own_shard_mode
         labels: { severity: critical }
         annotations:
-          summary: The gateways of {{ $labels.job }} keep losing the quorum of shard {{ $labels.shard }}
+          summary: Gateway {{ $labels.pod }} keeps losing the quorum of shard {{ $labels.shard }}
           description: Each outage is too short for the other alerts, but submissions wait for it. Look for nodes that restart, and for packet loss.
           runbook: docs/operate/alerts.md#concordatquorumflapping
       - alert: ConcordatGatewayUnavailable
