@@ -1316,7 +1316,7 @@ tests:
           - exp_labels: { severity: critical, namespace: n, job: g, pod: a, shard: "1" }
             exp_annotations:
               summary: Gateway a keeps losing the quorum of shard 1
-              description: Each outage is too short for the other alerts, but submissions wait for it. Look for nodes that restart, and for packet loss.
+              description: Each outage is too short for the other alerts, but submissions wait or fail. Look for nodes that restart, and for packet loss.
               runbook: docs/operate/alerts.md#concordatquorumflapping
   - name: the texts of the alerts about handshakes
     interval: 1m

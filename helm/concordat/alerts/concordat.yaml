@@ -429,7 +429,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Gateway {{ $labels.pod }} keeps losing the quorum of shard {{ $labels.shard }}
-          description: Each outage is too short for the other alerts, but submissions wait for it. Look for nodes that restart, and for packet loss.
+          description: Each outage is too short for the other alerts, but submissions wait or fail. Look for nodes that restart, and for packet loss.
           runbook: docs/operate/alerts.md#concordatquorumflapping
       - alert: ConcordatGatewayUnavailable
         expr: concordat:gateways:own_shard_mode == 3
