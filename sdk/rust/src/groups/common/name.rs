@@ -255,7 +255,8 @@ mod tests {
     /// The log records four names in every order, and rejects any of them. An older client takes the highest version that it reads.
     #[test]
     fn the_latest_valid_name_holds_for_all_clients_whatever_is_rejected() {
-        let name = |number: usize| SharedName { version: 10 * number as u64, text: number.to_string() };
+        // Version 0 marks an unverified name.
+        let name = |number: usize| SharedName { version: 10 + 10 * number as u64, text: number.to_string() };
         let orders = (0..256).map(|code| [0, 2, 4, 6].map(|shift| 1 + (code >> shift & 3)));
         for order in orders.filter(|order| (1..=4).all(|number| order.contains(&number))) {
             for rejected in 0..16 {
