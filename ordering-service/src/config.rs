@@ -126,6 +126,17 @@ impl RetentionConfig {
     pub(crate) fn is_limited(&self) -> bool {
         !self.limits.is_forever() || !self.most.is_forever()
     }
+
+    /// `None` if everything is kept.
+    pub(crate) fn to_wire(&self) -> Option<concordat_proto::raft::v1::RetentionLimits> {
+        let default = self.limits.of_group(&group_log::Policy::default(), &self.most);
+        self.is_limited().then_some(concordat_proto::raft::v1::RetentionLimits {
+            default_entries: default.max_entries,
+            default_age_ms: default.max_age_ms,
+            max_entries: self.most.max_entries,
+            max_age_ms: self.most.max_age_ms,
+        })
+    }
 }
 
 /// How long a leader waits for gateways.

@@ -195,6 +195,8 @@ impl Peers for PeersApi {
                 .map(|shard| shard.id())
                 .collect(),
             room_bytes: self.node.storage.room_bytes().ok(),
+            has_used_up_reserve: disk_pressure::has_used_up_reserve(&self.node),
+            retention: self.node.config.keeping.to_wire(),
             shard_bytes: self.node.storage.shard_bytes().into_iter().collect(),
             responding: responding.into_iter().chain([self.node.identity.node_id]).collect(),
             timing: self.node.config.timing.to_string(),

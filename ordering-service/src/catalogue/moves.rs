@@ -20,7 +20,7 @@ use crate::{
 /// Starts a move, or turns one back. `destination` has the disk of each node of the requested cell.
 pub(crate) fn start(
     catalogue: &mut Catalogue,
-    MoveShardRequest { shard, cell: to, may_leave_region }: &MoveShardRequest,
+    MoveShardRequest { shard, cell: to, may_leave_region, .. }: &MoveShardRequest,
     destination: &[(NodeId, Bytes)],
 ) -> Result<(), Rejection> {
     let Some(listed) = catalogue.shard(*shard).filter(|listed| !listed.is_lost()).cloned() else {
@@ -196,7 +196,8 @@ mod tests {
     }
 
     fn begin(catalogue: &mut Catalogue, shard: u32, cell: &str) -> Result<(), Rejection> {
-        let request = MoveShardRequest { shard, cell: cell.into(), may_leave_region: false };
+        let request =
+            MoveShardRequest { shard, cell: cell.into(), may_leave_region: false, ..Default::default() };
         start(catalogue, &request, &[(7, disk(cell))])
     }
 
@@ -315,7 +316,12 @@ mod tests {
             let mut catalogue = moved(stages);
             give_up(&mut catalogue, lost, true).unwrap();
             end_without_leader(&mut catalogue, lost, &[(disk(other), other.into())]);
-            let request = MoveShardRequest { shard: 1, cell: other.into(), may_leave_region: true };
+            let request = MoveShardRequest {
+                shard: 1,
+                cell: other.into(),
+                may_leave_region: true,
+                ..Default::default()
+            };
             (start(&mut catalogue, &request, &[]), catalogue.shards.swap_remove(1).left_disks)
         };
         assert_eq!(lose(0, "eu/1", "eu/2"), (Ok(()), vec![disk("eu/2")]));

@@ -42,6 +42,9 @@ pub(super) struct Move {
     /// Confirm that the shard's groups may leave their region.
     #[arg(long)]
     yes: bool,
+    /// Move even if the new cell's retention will delete entries that the old one keeps.
+    #[arg(long)]
+    allow_shorter_retention: bool,
 }
 
 /// Options of the `retire-cell` command.
@@ -56,6 +59,9 @@ pub(super) struct Retire {
     /// Confirm the consequences that the command prints without it.
     #[arg(long)]
     yes: bool,
+    /// Move even if the new cell's retention will delete entries that the old one keeps.
+    #[arg(long)]
+    allow_shorter_retention: bool,
 }
 
 pub(super) async fn move_shard(
@@ -63,12 +69,13 @@ pub(super) async fn move_shard(
     servers: &[String],
     args: Move,
 ) -> anyhow::Result<()> {
-    let cluster = Cluster { network, servers };
+    let cluster = Cluster { network, servers, may_shorten_retention: args.allow_shorter_retention };
     cluster.move_shard(args.shard, args.to.as_str(), args.yes).await
 }
 
 pub(super) async fn retire(network: &SharedNetwork, servers: &[String], args: Retire) -> anyhow::Result<()> {
-    let (cluster, cell) = (Cluster { network, servers }, args.cell.as_str());
+    let cluster = Cluster { network, servers, may_shorten_retention: args.allow_shorter_retention };
+    let cell = args.cell.as_str();
     let catalogue = cluster.status().await?.catalogue.context("the cluster has only the cell main/1")?;
     let plan = Plan::of(&catalogue, cell, &args.to).map_err(anyhow::Error::msg)?;
     ensure!(args.yes, "nothing was changed. Add --yes to confirm this:\n{}", plan.describe(&catalogue, cell));
@@ -186,6 +193,7 @@ pub(super) fn describe_move(shard: &CellShard) -> Option<String> {
 struct Cluster<'a> {
     network: &'a SharedNetwork,
     servers: &'a [String],
+    may_shorten_retention: bool,
 }
 
 impl Cluster<'_> {
@@ -200,7 +208,9 @@ impl Cluster<'_> {
     }
 
     async fn move_shard(&self, shard: ShardId, to: &str, may_leave_region: bool) -> anyhow::Result<()> {
-        let request = MoveShardRequest { shard, cell: to.to_owned(), may_leave_region };
+        let may_shorten_retention = self.may_shorten_retention;
+        let request =
+            MoveShardRequest { shard, cell: to.to_owned(), may_leave_region, may_shorten_retention };
         let started = connect_to_any(self.network, self.servers).await?.move_shard(request).await;
         let (version, mut report) = (started.map_err(told)?.into_inner().catalogue_version, Report::new());
         let mut left_cell = None;

@@ -14,6 +14,11 @@ pub(crate) fn is_full(node: &Node) -> bool {
     matches!(node.storage.writable(), Err(StorageError::DiskFull { .. }))
 }
 
+/// Whether this node stores only the entries that a quorum of its own cell needs. It then learns of no change of the catalogue.
+pub(crate) fn has_used_up_reserve(node: &Node) -> bool {
+    matches!(node.storage.writable(), Err(StorageError::DiskFull { free, reserve }) if !may_use_reserve(free, reserve, 0, false))
+}
+
 /// Whether this node's cell has no quorum without a node whose disk is full.
 pub(crate) fn quorum_lacks_room(node: &Node) -> bool {
     let (me, within) = (node.identity.node_id, node.timing.alive_within());

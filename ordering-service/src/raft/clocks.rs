@@ -55,6 +55,11 @@ impl Clocks {
         own.saturating_add_signed(self.correction(own))
     }
 
+    /// The time since this node started.
+    pub(crate) fn uptime(&self) -> Duration {
+        self.begun.elapsed()
+    }
+
     /// This node's own clock, as it is.
     pub(crate) fn own_ms(&self) -> u64 {
         self.own.now_ms()

@@ -298,7 +298,8 @@ async fn no_move_starts_towards_a_cell_that_is_full_or_would_be() {
     cluster.nodes.push(Some(start_node(cluster.path(), config, seams).await.unwrap()));
     until("the node has joined", async || cluster.node(2).node().catalogue().is_some()).await;
 
-    let request = MoveShardRequest { shard: 1, cell: "eu/1".into(), may_leave_region: true };
+    let request =
+        MoveShardRequest { shard: 1, cell: "eu/1".into(), may_leave_region: true, ..Default::default() };
     for server in [1, 2] {
         until("the full disk is named", async || {
             let refused = cluster.admin(server).await.move_shard(request.clone()).await.unwrap_err();
@@ -374,6 +375,19 @@ async fn restore_and_start(
         backup::restore_with(source, &config.data_dir, true, node_id, info, &Randomness::from_os()).await?;
     start(cluster, config).await;
     Ok(restored)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_just_started_waits_the_whole_time_before_it_gives_up_a_cell() {
+    let mut cluster = two_cells().await;
+    cluster.stop_node(1).await;
+    let stopped = tokio::time::Instant::now();
+    cluster.stop_node(2).await;
+    cluster.start_node(1).await;
+    let give_up = GiveUpCellRequest { cell: "eu/1".into(), without_backup: true };
+    until("it is given up", async || cluster.admin(1).await.give_up_cell(give_up.clone()).await.is_ok())
+        .await;
+    assert!(stopped.elapsed() >= cluster.node(1).node().timing.alive_within());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -470,7 +484,7 @@ async fn the_stored_backup_of_a_cell_restores_the_directory_and_the_cell() {
 
 /// Returns when the move has ended, and node `old` has erased the shard.
 async fn move_shard(cluster: &Cluster, shard: u32, cell: &str, old: u64) {
-    let request = MoveShardRequest { shard, cell: cell.into(), may_leave_region: true };
+    let request = MoveShardRequest { shard, cell: cell.into(), may_leave_region: true, ..Default::default() };
     until("the move starts", async || cluster.admin(1).await.move_shard(request.clone()).await.is_ok()).await;
     let old = cluster.node(old).node();
     until("the shard is erased", async || {
@@ -497,7 +511,8 @@ async fn a_shard_that_has_moved_leaves_nothing_on_its_old_disk_and_is_not_opened
     start(&mut cluster, config).await;
     until("the node is ready", async || status(cluster.node(1).node()).not_ready.is_empty()).await;
     assert_eq!(cluster.node(1).node().storage.shards(), [0]);
-    let back = MoveShardRequest { shard: 1, cell: "main/1".into(), may_leave_region: true };
+    let back =
+        MoveShardRequest { shard: 1, cell: "main/1".into(), may_leave_region: true, ..Default::default() };
     let refused = cluster.admin(1).await.move_shard(back).await.unwrap_err();
     assert!(refused.message().contains("has erased shard 1"), "{refused}");
 

@@ -115,7 +115,12 @@ impl Story {
 
     async fn move_shard(&self, line: LineId) -> anyhow::Result<Duration> {
         let admin = AdminClient::new(self.world.ground().caller.channel(&self.world.node_address(MAIN)));
-        let request = MoveShardRequest { shard: SHARD, cell: "eu/1".into(), may_leave_region: true };
+        let request = MoveShardRequest {
+            shard: SHARD,
+            cell: "eu/1".into(),
+            may_leave_region: true,
+            ..Default::default()
+        };
         eventually("the move to begin", SOON, async || admin.clone().move_shard(request.clone()).await.ok())
             .await?;
         let moves = async {

@@ -49,7 +49,14 @@ pub(super) async fn run(stage: &Stage<'_>, map: &Map<'_>) -> anyhow::Result<Move
     let moving = async {
         sleep(MOVE_LOAD / 10).await;
         let begun = Instant::now();
-        admin.move_shard(MoveShardRequest { shard, cell: cell.clone(), may_leave_region: true }).await?;
+        admin
+            .move_shard(MoveShardRequest {
+                shard,
+                cell: cell.clone(),
+                may_leave_region: true,
+                ..Default::default()
+            })
+            .await?;
         let has_ended = async || {
             let all = catalogue().await?;
             all.shard(shard).is_some_and(|of| of.cell == cell && of.transfer.is_none()).then_some(())

@@ -16,6 +16,8 @@ type Views = BTreeMap<NodeId, BTreeSet<NodeId>>;
 pub(super) async fn confirm(node: &Node, cell: &str, suspects: &BTreeSet<NodeId>) -> Result<(), ApiError> {
     // Long enough for a node that has just started to get its first answers, and to report them.
     let (asked, watch) = (Instant::now(), node.timing.suspect_quorum_after * 3);
+    // Such a node cannot vouch for the time before its start.
+    let watch = watch.max(node.timing.alive_within().saturating_sub(node.clock.uptime()));
     loop {
         let views = views(node, asked);
         check(cell, suspects, &views).map_err(|why| {

@@ -76,14 +76,16 @@ impl Story {
 
     /// Returns when the move is in the catalogue.
     pub(super) async fn move_shard(&self, shard: u32, to: Region) -> anyhow::Result<()> {
-        let request = MoveShardRequest { shard, cell: to.cell(), may_leave_region: true };
+        let request =
+            MoveShardRequest { shard, cell: to.cell(), may_leave_region: true, ..Default::default() };
         let start = async |mut admin: AdminClient<Channel>| admin.move_shard(request.clone()).await;
         self.administer("move a shard", &Region::ALL, &start).await.map(drop)
     }
 
     /// False if the move is past the stage in which that is possible.
     pub(super) async fn try_to_turn_back(&self, shard: u32, to: Region) -> anyhow::Result<bool> {
-        let request = MoveShardRequest { shard, cell: to.cell(), may_leave_region: true };
+        let request =
+            MoveShardRequest { shard, cell: to.cell(), may_leave_region: true, ..Default::default() };
         let is_late = |status: &Status| {
             ["too late", "only one can", "has erased"].iter().any(|words| status.message().contains(words))
         };

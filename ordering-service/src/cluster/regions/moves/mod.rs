@@ -1,6 +1,7 @@
 //! Moves a shard to another cell. An operator writes the move to the catalogue, and whichever node leads the shard carries it out.
 
 mod next;
+mod preflight;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,14 +14,14 @@ use concordat_proto::{
     ordering::v1::{CellShard, MoveShardRequest, MoveStage},
     raft::v1::{IdentifyResponse, administer_request::Change},
 };
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::next::{Step, Target, View, next};
 use super::change::{nodes_of, parse_cell, responding, update};
 use crate::{
-    catalogue::moves,
+    catalogue::{moves, rules::Rejection},
     cells::{catch_up, cell_of, observe},
     cluster::{
         change::{carry_out, write},
@@ -35,14 +36,14 @@ use crate::{
         shard::{MemberChange, Shard, SharedShard},
         wire::node_out,
     },
-    types::{NodeId, NodeInfo, ShardId},
+    types::{NodeId, NodeInfo},
 };
 
 /// Starts a move, or turns one back. Returns a version of the catalogue that has it.
 pub(crate) async fn start(node: &Node, mut request: MoveShardRequest) -> Result<u64, ApiError> {
     request.cell = parse_cell(&request.cell)?.to_string();
     let (shard, cell) = (request.shard, request.cell.as_str());
-    let lacks_room = lacks_room(node, shard, cell).await;
+    let preflight = preflight(node, &request).await;
     update(node, |catalogue| {
         let (before, nodes) = (catalogue.shard(shard).cloned(), nodes_of(node, cell));
         let disks: Vec<_> = nodes.iter().map(|(id, info, _)| (*id, disk_of(info))).collect();
@@ -68,28 +69,25 @@ pub(crate) async fn start(node: &Node, mut request: MoveShardRequest) -> Result<
             None if !observe(node, shard).has_quorum => {
                 Err(format!("shard {shard} has no quorum: start the nodes of its cell first"))
             }
-            None => lacks_room.clone().map_or(Ok(()), Err),
+            None => preflight.clone(),
         }
     })
     .await?;
     Ok(node.catalogue().map_or(0, |catalogue| catalogue.version))
 }
 
-/// Names a node of `cell` that the shard would fill. That would stop the cell's other groups as well.
-async fn lacks_room(node: &Node, shard: ShardId, cell: &str) -> Option<String> {
-    let bytes = *describe(node, observe(node, shard).leader_node_id).await?.shard_bytes.get(&shard)?;
-    // The size is an estimate, and the shard grows meanwhile.
-    let needed = bytes.saturating_add(bytes / 4);
-    let answers = join_all(nodes_of(node, cell).into_iter().map(|(id, ..)| describe(node, id))).await;
-    let room = |about: IdentifyResponse| Some((about.room_bytes?, about.node_id));
-    let (room, id) = answers.into_iter().flatten().filter_map(room).min()?;
-    (room < needed).then(|| {
-        format!(
-            "node {id} of cell {cell} has {} MiB free beyond its reserve, and shard {shard} needs {} MiB: enlarge its disk first",
-            room >> 20,
-            needed.div_ceil(1 << 20)
-        )
-    })
+async fn preflight(node: &Node, request: &MoveShardRequest) -> Result<(), Rejection> {
+    let from = node.catalogue().and_then(|all| Some(all.shard(request.shard)?.cell.clone()));
+    let (from, to) =
+        join(answers_of(node, from.as_deref().unwrap_or(MAIN_CELL)), answers_of(node, &request.cell)).await;
+    preflight::check(request, observe(node, request.shard).leader_node_id, &from, &to)
+}
+
+/// What the nodes of a cell say about themselves, if they respond.
+async fn answers_of(node: &Node, cell: &str) -> Vec<IdentifyResponse> {
+    let responding = responding(node);
+    let ids = nodes_of(node, cell).into_iter().map(|(id, ..)| id).filter(|id| responding.contains(id));
+    join_all(ids.map(|id| describe(node, id))).await.into_iter().flatten().collect()
 }
 
 /// Carries out the move of a shard whenever this node leads it, until `stop`.
