@@ -227,7 +227,7 @@ pub const PROPOSAL_COMMIT_DELAY: Duration = Duration::from_millis(800);
 /// same shard wait during this time.
 pub const FALLBACK_JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Maximum notices kept per group. The oldest are deleted first.
+/// Maximum notices kept per group. The oldest are deleted first, beginning with those about missed entries.
 pub const MAX_NOTICES: u32 = 1000;
 
 /// Maximum removed members per group whose keys are kept. The oldest are deleted first.

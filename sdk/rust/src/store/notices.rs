@@ -269,9 +269,11 @@ pub(crate) fn write(db: &Connection, group: &GroupId, notice: &Notice, seq: u64)
         "INSERT INTO notices (group_id, notice, seq) VALUES (?1, ?2, ?3)",
         params![group.as_bytes(), notice, signed(seq)?],
     )?;
+    // A long partition can bring thousands of missed entries, which must not displace a change of keys.
     db.execute(
-        "DELETE FROM notices WHERE id IN (SELECT id FROM notices WHERE group_id = ?1 ORDER BY id DESC LIMIT -1 OFFSET ?2)",
-        params![group.as_bytes(), MAX_NOTICES],
+        "DELETE FROM notices WHERE id IN (SELECT id FROM notices WHERE group_id = ?1
+         ORDER BY id < ?3 AND instr(notice, ?4) = 1, id DESC LIMIT -1 OFFSET ?2)",
+        params![group.as_bytes(), MAX_NOTICES, db.last_insert_rowid(), &br#"{"EntriesMissed""#[..]],
     )?;
     Ok(())
 }

@@ -99,6 +99,9 @@ pub struct GroupRecord {
     /// The members that were removed last, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) former_members: Vec<FormerMember>,
+    /// The last ids that have got another key, oldest first. The new device cannot send again what the old one has written.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rekeyed: Vec<crate::model::MemberId>,
     /// What this client knew before the resync that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resync: Option<Resync>,
@@ -395,6 +398,7 @@ impl GroupRecord {
             keys_since_ms: None,
             first_update_ms: None,
             former_members: Vec::new(),
+            rekeyed: Vec::new(),
             resync: None,
             proposals_refused_in: None,
             unconfirmed: false,

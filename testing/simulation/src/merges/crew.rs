@@ -247,6 +247,9 @@ impl<'h> Crew<'h> {
         app.run();
         if let Some(from) = from {
             self.ledger.leak(from, place);
+            if from != place && self.evicted.contains(&from) {
+                self.ledger.repeat_leave(device);
+            }
             self.devices[device.0].has_moved |= from != place;
             return Ok(());
         }

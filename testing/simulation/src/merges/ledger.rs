@@ -218,6 +218,15 @@ impl Ledger {
         }
     }
 
+    /// A device has gone from an evicted gateway to another one. It repeats its request to leave there, ahead of its earlier decisions.
+    pub(super) fn repeat_leave(&mut self, device: DeviceId) {
+        let unreported = self
+            .among(!self.cluster.sure)
+            .filter(|(_, of)| (of.author, of.change) == (device, Change::Leave));
+        let leaves = unreported.fold(0, |leaves, (index, _)| leaves | bit(index));
+        self.unanswered |= leaves;
+    }
+
     /// Notes a call that was not refused.
     pub(super) fn record(&mut self, author: DeviceId, place: Place, change: Change, is_acknowledged: bool) {
         let (index, writes, mut knew) =

@@ -125,8 +125,7 @@ fn a_member_who_is_removed_and_invited_again_ashore_is_told_of_the_posts_aboard(
             sleep(A_WHILE).await;
             reconnect(service).await;
             assert_eq!(eve.state().unwrap().status, GroupStatus::Member);
-            let has_missed = notices(&apps[1]).iter().any(|of| matches!(of, Notice::EntriesMissed { .. }));
-            assert_eq!(has_missed, posts && !shows(&eve, "aboard"), "at {place}");
+            assert_eq!(has_missed(&apps[1]), posts && !shows(&eve, "aboard"), "at {place}");
         });
     }
 }
@@ -228,4 +227,73 @@ fn a_new_device_keeps_a_name_although_the_device_that_gave_it_is_revoked() {
         let names = [&bob, &dee, &pad.handle(bob.id().clone())].map(|group| group.state().unwrap().name);
         assert!(names[0].is_some() && names.iter().all(|name| *name == names[0]), "{names:?}");
     });
+}
+
+fn has_missed(device: &Device) -> bool {
+    notices(device).iter().any(|of| matches!(of, Notice::EntriesMissed { .. }))
+}
+
+#[test]
+fn a_post_to_somebody_who_has_changed_phones_across_a_cut_arrives_or_is_reported() {
+    for (place, is_reinstalled, branch_loses) in
+        [(SHORE, false, false), (SHORE, true, false), (SHIP, false, false), (SHIP, false, true)]
+    {
+        simulate_with_a_site(async |service| {
+            let (apps, [ann, cid]) = gather(service, [("ann", place), ("cid", SHIP - place)]).await;
+            cut(service).await;
+            if branch_loses {
+                cid.update().await.unwrap();
+            }
+            if is_reinstalled {
+                apps[0].0.stop().await;
+            }
+            let new =
+                sign_in(service, if is_reinstalled { "ann;device=phone" } else { "ann;device=new" }, place)
+                    .await;
+            if place == SHORE {
+                new.0.join_own_groups().await.unwrap();
+            } else {
+                // At a site the old phone adds the new one, before its first message after a start.
+                restart_at(&apps[0], SHIP).await;
+                say(&ann, "hello").await;
+            }
+            sleep(A_WHILE).await;
+            if !is_reinstalled {
+                apps[0].0.sign_out().await.unwrap();
+            }
+            // The old phone's leaf goes before this message.
+            let ann = new.0.handle(ann.id().clone());
+            restart_at(&new, place).await;
+            say(&ann, "my new phone").await;
+            say(&cid, "letter").await;
+            reconnect(service).await;
+            // Ashore, the log has the letter before the old phone has gone, so its author cannot tell.
+            let is_right = if place == SHORE { shows(&ann, "letter") } else { has_missed(&new) };
+            assert!(
+                is_right,
+                "at {place}, is reinstalled: {is_reinstalled}, the branch loses: {branch_loses}"
+            );
+        });
+    }
+}
+
+#[test]
+fn a_late_post_is_reported_if_its_device_gets_a_new_state_under_the_same_name() {
+    for is_after_return in [false, true] {
+        simulate_with_a_site(async |service| {
+            let (apps, [ann, cid, _]) = gather(service, [("ann", SHORE), ("cid", SHIP), ("dee", SHIP)]).await;
+            cut(service).await;
+            say(&cid, "report").await;
+            apps[1].0.stop().await;
+            evict(service, &ann).await;
+            if is_after_return {
+                reconnect(service).await;
+                assert!(!has_missed(&apps[0]), "the old state could still send it");
+            }
+            let (new, _) = sign_in(service, "cid;device=phone", SHORE).await;
+            new.join_own_groups().await.unwrap();
+            reconnect(service).await;
+            assert!(has_missed(&apps[0]) && !shows(&ann, "report"), "after the return: {is_after_return}");
+        });
+    }
 }

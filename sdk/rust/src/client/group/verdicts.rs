@@ -106,7 +106,7 @@ impl GroupDriver<'_> {
             ..Default::default()
         };
         if let Ok(Ok(response)) = timeout(GONE_WAIT, self.transport().list_gone_members(request)).await
-            && self.with_branches(|work| Ok(work.confirm_branch_roles(&response.roles)))?
+            && self.with_branches(|work| work.confirm_branch_roles(&response.roles))?
         {
             self.wake();
         }

@@ -12,7 +12,7 @@ use crate::{
     intents::{Action, Cause, Departed, Origin},
     limits::MAX_FORMER_MEMBERS,
     model::{
-        LeftReason, Roster,
+        LeftReason, MemberId, Roster,
         timeline::{Change, ChangeKind, changes_of_people},
     },
     store::{
@@ -49,6 +49,10 @@ impl Base {
         let former: Vec<_> = self.record.former_members.iter().map(|former| former.key.clone()).collect();
         for key in after.new_keys(before, &former) {
             let (member, signature_key) = (key.member.clone(), key.signature_key.clone());
+            let rekeyed = &mut self.record.rekeyed;
+            rekeyed.retain(|id| id.0 != member);
+            rekeyed.push(MemberId(member.clone()));
+            rekeyed.drain(..rekeyed.len().saturating_sub(MAX_FORMER_MEMBERS));
             self.notify(Notice::KeyChanged { member, signature_key });
         }
     }

@@ -27,8 +27,11 @@ impl BranchWork<'_> {
     }
 
     /// The gateway's roster has these roles. Returns whether that calls for a repair.
-    pub(crate) fn confirm_branch_roles(&mut self, listed: &[u8]) -> bool {
-        let Some(mut log) = self.decided_roster().cloned() else { return false };
+    pub(crate) fn confirm_branch_roles(&mut self, listed: &[u8]) -> Result<bool, Error> {
+        // A winning branch may have them further on. They must not count before the log has reached them.
+        self.note_branch_roles()?;
+        let log = self.decided_roster().filter(|_| !self.fork.branch_roles.is_empty());
+        let Some(mut log) = log.cloned() else { return Ok(false) };
         let has_changed =
             !listed.is_empty() && log.inherit_roles([&self.fork.branch_roles[..], listed].map(Roles::read));
         // Every gateway has reported its branches by then.
@@ -38,6 +41,6 @@ impl BranchWork<'_> {
         if has_changed && let Some(merged) = self.edit_roster() {
             merged.log = Arc::new(log);
         }
-        has_changed
+        Ok(has_changed)
     }
 }

@@ -183,6 +183,8 @@ impl BranchWork<'_> {
                 &LateMessage { entry, seq, rank, accepted_ms, is_read },
             )?;
             messages::mark_for_resend(self.db, &self.group, &id)?;
+        } else if stored.is_some() && self.has_lost_its_readers(made)? {
+            messages::mark_for_resend(self.db, &self.group, &id)?;
         } else if let Some((old, number)) = stored
             && !self.may_be_void_since(made, old)?
         {
@@ -275,7 +277,7 @@ impl BranchWork<'_> {
 
     /// The author of a message that the log has placed, and that was not made in the state at its head. One from an earlier state of the log is
     /// recorded as an ordinary entry.
-    fn late_author<'m>(&self, made: &Made<'m>) -> Option<&'m ClientId> {
+    pub(super) fn late_author<'m>(&self, made: &Made<'m>) -> Option<&'m ClientId> {
         made.author
             .filter(|_| !matches!(made.place, Place::Branch { .. }) && made.parent != self.record.state_id())
     }

@@ -230,6 +230,7 @@ impl Base {
         if let Some(old) = old {
             record.next_item = old.record.next_item;
             record.former_members.clone_from(&old.record.former_members);
+            record.rekeyed.clone_from(&old.record.rekeyed);
             record.unconfirmed = old.record.unconfirmed;
             record.is_declined = old.record.is_declined && !old.record.has_ended();
             record.is_forgotten = old.record.is_forgotten && !old.record.has_ended();
