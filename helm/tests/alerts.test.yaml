@@ -973,6 +973,21 @@ tests:
               summary: Gateway a refuses every client
               description: No call is authenticated, and no client is connected. Check the token keys first.
               runbook: docs/operate/alerts.md#concordatallclientsrefused
+  - name: an attachment store is unusable while nobody uploads
+    interval: 1m
+    input_series:
+      - { series: 'concordat_gateway_attachment_store_usable{namespace="n",pod="a"}', values: '1x5 0x20' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ConcordatAttachmentStoreFailing, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: ConcordatAttachmentStoreFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: n, pod: a }
+            exp_annotations:
+              summary: The attachment store of gateway a is failing
+              description: Most uploads and downloads fail. Posts with files fail, and can be retried. Other messages are sent.
+              runbook: docs/operate/alerts.md#concordatattachmentstorefailing
+
   - name: failing attachments and pushes are normal at a disconnected site
     interval: 1m
     input_series:

@@ -81,6 +81,7 @@ service_kit::metrics! {
     ATTACHMENT_REQUESTS = Counter "concordat_gateway_attachment_requests_total", "Uploads and downloads of attachments, by result";
     ATTACHMENT_STORED = Gauge "concordat_gateway_attachment_stored_bytes", "Size of the attachments in this gateway's folder or bucket";
     ATTACHMENT_LIMIT = Gauge "concordat_gateway_attachment_limit_bytes", "Size at which the attachment store is full; NaN without a limit";
+    ATTACHMENT_USABLE = Gauge "concordat_gateway_attachment_store_usable", "0 while the gateway cannot write, read, list or delete in its folder or bucket, else 1";
     ATTACHMENT_BACKLOG_FILES = Gauge "concordat_gateway_attachment_backlog_files", "Sites: attachments that have not crossed the uplink yet";
     ATTACHMENT_BACKLOG_BYTES = Gauge "concordat_gateway_attachment_backlog_bytes", "Sites: bytes of attachments that are left to send";
     ATTACHMENT_BACKLOG_AGE = Gauge "concordat_gateway_attachment_backlog_age_seconds", "Sites: age of the oldest attachment that is left to send";
@@ -204,6 +205,10 @@ pub(crate) fn attachment_request(result: &str) {
 pub(crate) fn attachment_store(bytes: u64, limit: u64) {
     gauge!(ATTACHMENT_STORED).set(bytes as f64);
     gauge!(ATTACHMENT_LIMIT).set(if limit == u64::MAX { f64::NAN } else { limit as f64 });
+}
+
+pub(crate) fn attachment_store_usable(is_usable: bool) {
+    gauge!(ATTACHMENT_USABLE).set(u8::from(is_usable));
 }
 
 pub(crate) fn ordering_time() -> Histogram {

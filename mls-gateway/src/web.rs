@@ -14,7 +14,7 @@ use tower::{Layer, Service};
 use tower_http::cors::{AllowOrigin, CorsLayer, ResponseFuture};
 
 use crate::{
-    files::{GROUP_KEY, REASON_KEY},
+    files::{GROUP_KEY, REASON_KEY, RECEIVED_KEY},
     identity::{CLIENT_KEY, DEVICE_KEY},
 };
 
@@ -85,13 +85,22 @@ pub(crate) fn cors(pages: Pages) -> BrowserCorsLayer {
     let asked = [
         header::CONTENT_TYPE,
         header::AUTHORIZATION,
+        header::RANGE,
         named(CLIENT_KEY),
         named(DEVICE_KEY),
         named(GROUP_KEY),
         named("grpc-timeout"),
         named("x-grpc-web"),
     ];
-    let told = ["grpc-status", "grpc-message", "grpc-status-details-bin", REASON_KEY, "retry-after"];
+    let told = [
+        "grpc-status",
+        "grpc-message",
+        "grpc-status-details-bin",
+        REASON_KEY,
+        RECEIVED_KEY,
+        "retry-after",
+        "content-range",
+    ];
     let layer = CorsLayer::new()
         .allow_origin(origins)
         .allow_methods([Method::POST, Method::GET, Method::PUT])

@@ -254,7 +254,11 @@ impl Running {
             .max_decoding_message_size(limits::NAME_BYTES);
         let probe = InterceptedService::new(probe, gateways.clone());
         let gateways = of_own_cluster(node.clone(), gateways);
-        let files = crate::api::files::service(node.config.gateway_clients.clone(), node.stop.clone());
+        let files = crate::api::files::service(
+            node.config.gateway_clients.clone(),
+            node.clock.clone(),
+            node.stop.clone(),
+        );
         let files = InterceptedService::new(files, gateways.clone());
         let admin =
             AdminServer::new(AdminApi::new(node)).max_decoding_message_size(limits::API_REQUEST_BYTES);

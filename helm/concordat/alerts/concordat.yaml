@@ -524,6 +524,7 @@ groups:
           sum by (namespace, job, pod) (rate(concordat_gateway_attachment_requests_total{result="STORE_UNAVAILABLE"}[5m]))
             > sum by (namespace, job, pod) (rate(concordat_gateway_attachment_requests_total{result="OK"}[5m]))
             unless on (namespace, job, pod) concordat_gateway_line_up == 0
+          or min by (namespace, job, pod) (concordat_gateway_attachment_store_usable) == 0
         for: 10m
         labels: { severity: warning }
         annotations:

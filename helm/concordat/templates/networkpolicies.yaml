@@ -111,6 +111,12 @@ spec:
     {{- if .Values.gateways.attachments.s3.bucket }}
     {{- $url := urlParse .Values.gateways.attachments.s3.endpoint }}
     - ports: [{ port: {{ regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default (ternary 80 443 (eq $url.scheme "http")) }} }]
+    {{- if not .Values.gateways.attachments.s3.secret }}
+    # A pod's role: the agent of EKS Pod Identity, and STS.
+    - ports: [{ port: 80 }]
+      to: [{ ipBlock: { cidr: 169.254.170.23/32 } }, { ipBlock: { cidr: "fd00:ec2::23/128" } }]
+    - ports: [{ port: 443 }]
+    {{- end }}
     {{- end }}
     {{- if not .Values.nodes.enabled }}
     {{- $ports := list }}

@@ -25,6 +25,7 @@ use super::{
     record::{Record, wire_hash},
     refusal::Refusal,
     store::Store,
+    time::NO_STORE,
 };
 use crate::{cluster::FilesClient, limits::FILE_FORWARD_TIMEOUT};
 
@@ -95,13 +96,14 @@ impl Files {
     }
 
     async fn forward_to_node(&self, forward: ForwardRequest) -> Result<ForwardResponse, Refusal> {
-        let is_for_all = forward.store.is_empty() && forward.region.is_empty();
+        let is_for_one =
+            !(forward.store.is_empty() && forward.region.is_empty()) && forward.store != NO_STORE;
         let trying = async {
             let mut last = Err(Refusal::unavailable("no node is reachable"));
             for (_, mut node) in self.delivery.cluster.file_exchanges().into_iter().take(NODES_TRIED) {
                 match node.forward(forward.clone()).await.map(tonic::Response::into_inner) {
                     // A node that has just started may not know the store yet.
-                    Ok(answer) if answer.responses.is_empty() && !is_for_all => last = Ok(answer),
+                    Ok(answer) if answer.responses.is_empty() && is_for_one => last = Ok(answer),
                     Ok(answer) => return Ok(answer),
                     Err(status) if status.code() == Code::Unimplemented => {
                         last = last.or(Err(Refusal::unavailable("the nodes have to be upgraded first")));
@@ -163,7 +165,7 @@ impl Files {
         offset: u64,
         data: Bytes,
     ) -> Result<StoreResponse, Refusal> {
-        let site_now_ms = self.site.as_ref().map(|_| self.delivery.clock.now_ms());
+        let site_now_ms = self.site.as_ref().map(|_| self.now_ms());
         let part = WritePart { file: Some(record.to_wire()), offset, data, site_now_ms };
         self.ask(peer, Request::Write(part)).await
     }

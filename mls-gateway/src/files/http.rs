@@ -22,16 +22,19 @@ use group_log::{
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
+use service_kit::keepalive::time_to_drain;
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Status, body::Body};
 use tower::{Layer, Service};
 
 use super::{
     Chunks, FILE_BYTES_MAX, Files, Hash, IDLE_TIMEOUT,
+    range::Put,
     record::{Record, parse_hash},
     refusal::Refusal,
     spool::{Revoked, Upload},
     throttle::{Direction, Slot},
+    transfer::{Download, Uploaded},
 };
 use crate::{admission::Admission, identity::Principal, metrics};
 
@@ -40,6 +43,8 @@ const PATH: &str = "/attachments/";
 pub(crate) const GROUP_KEY: &str = "concordat-group";
 /// The response header that names an error.
 pub(crate) const REASON_KEY: &str = "concordat-reason";
+/// The response header with the number of bytes that the store has of an incomplete file.
+pub(crate) const RECEIVED_KEY: &str = "concordat-received";
 /// Over HTTP/1.1, many clients see a refusal only if the rest of their upload is read.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -128,9 +133,20 @@ impl Files {
         match *request.method() {
             Method::GET => {
                 let slot = self.throttle.admit(person, Direction::Down)?;
-                let (size, chunks) = self.download(&hash, &person, &slot).await?;
-                let mut response = Response::new(send(chunks, size, revoked(caller), slot));
-                response.headers_mut().insert(header::CONTENT_LENGTH, size.into());
+                let range = request.headers().get(header::RANGE).and_then(|range| range.to_str().ok());
+                let range = range.map(str::to_owned);
+                let Download { size, range, chunks } =
+                    self.download(&hash, range.as_deref(), &person, &slot).await?;
+                let length = range.as_ref().map_or(size, |range| range.end - range.start);
+                let mut response = Response::new(send(chunks, length, revoked(caller), slot));
+                response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+                response.headers_mut().insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+                if let Some(range) = range {
+                    let range =
+                        HeaderValue::try_from(format!("bytes {}-{}/{size}", range.start, range.end - 1));
+                    response.headers_mut().extend(range.ok().map(|range| (header::CONTENT_RANGE, range)));
+                    *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+                }
                 Ok(response)
             }
             // In its own task, so that a client that disconnects cannot interrupt the steps that store a file.
@@ -149,20 +165,23 @@ impl Files {
         caller: Option<Principal>,
     ) -> Result<Response<Body>, Refusal> {
         let (head, body) = request.into_parts();
-        let size = head.headers.get(header::CONTENT_LENGTH).and_then(|size| size.to_str().ok()?.parse().ok());
-        let size = size.ok_or_else(|| Refusal::new(411, "MALFORMED", "an upload needs a Content-Length"))?;
-        if size > FILE_BYTES_MAX {
+        let length =
+            head.headers.get(header::CONTENT_LENGTH).and_then(|size| size.to_str().ok()?.parse().ok());
+        let length =
+            length.ok_or_else(|| Refusal::new(411, "MALFORMED", "an upload needs a Content-Length"))?;
+        let put = Put::parse(head.uri.query().unwrap_or_default(), length)?;
+        if put.size > FILE_BYTES_MAX {
             return Err(Refusal::too_large());
         }
         let slot = self.throttle.admit(owner, Direction::Up)?;
         let record = Record {
             hash,
-            size,
+            size: put.size,
             owner,
             incarnation: self.delivery.restrictions.incarnation(&owner),
             stored_ms: 0,
         };
-        let mut body = Upload::new(body, size, revoked(caller.clone()));
+        let mut body = Upload::new(body, length, revoked(caller.clone()));
         let uploading = async {
             let region = match head.headers.get(GROUP_KEY).zip(caller) {
                 Some((group, caller)) => {
@@ -170,16 +189,22 @@ impl Files {
                 }
                 None => self.delivery.cluster.region.clone(),
             };
-            slot.charge(size)?;
-            // `URLSearchParams` writes the second form.
-            self.upload(record, region, &mut body, matches!(head.uri.query(), Some("renew" | "renew="))).await
+            slot.charge(length)?;
+            self.upload(record, region, &mut body, &put).await
         };
         let uploaded = uploading.await;
-        if uploaded.is_err() && head.version < Version::HTTP_2 && !head.headers.contains_key(header::EXPECT) {
+        if body.left() > 0 && head.version < Version::HTTP_2 && !head.headers.contains_key(header::EXPECT) {
             _ = timeout(DRAIN_TIMEOUT, body.verify_into(&hash, io::sink())).await;
         }
         let mut response = Response::default();
-        *response.status_mut() = if uploaded? { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
+        *response.status_mut() = match uploaded? {
+            Uploaded::New => StatusCode::CREATED,
+            Uploaded::Known => StatusCode::NO_CONTENT,
+            Uploaded::Partly(received) => {
+                response.headers_mut().insert(RECEIVED_KEY, received.into());
+                StatusCode::ACCEPTED
+            }
+        };
         Ok(response)
     }
 }
@@ -200,10 +225,13 @@ fn revoked(caller: Option<Principal>) -> Revoked {
 fn send(mut chunks: Chunks, mut left: u64, revoked: Revoked, slot: Slot) -> Body {
     let (sender, mut receiver) = mpsc::channel::<Bytes>(1);
     let feeding = async move {
-        let _slot = slot;
-        while let Ok(Ok(place)) = timeout(IDLE_TIMEOUT, sender.reserve()).await {
+        let (_slot, mut sent) = (slot, 0);
+        while let Ok(Ok(place)) = timeout(IDLE_TIMEOUT + time_to_drain(sent), sender.reserve()).await {
             match chunks.next().await {
-                Some(Ok(chunk)) => place.send(chunk),
+                Some(Ok(chunk)) => {
+                    sent += chunk.len() as u64;
+                    place.send(chunk);
+                }
                 Some(Err(error)) => return tracing::warn!(%error, "the download of an attachment has failed"),
                 None => return,
             }

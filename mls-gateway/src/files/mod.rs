@@ -17,6 +17,8 @@ mod lanes;
 mod ledger;
 mod ownership;
 mod parts;
+mod probe;
+mod range;
 mod record;
 mod refusal;
 mod renewal;
@@ -26,6 +28,7 @@ mod spool;
 mod store;
 mod sweep;
 mod throttle;
+mod time;
 mod transfer;
 mod volume;
 
@@ -41,7 +44,7 @@ use futures::stream::BoxStream;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::bucket::BucketConfig;
-pub(crate) use self::http::{FilesLayer, GROUP_KEY, REASON_KEY};
+pub(crate) use self::http::{FilesLayer, GROUP_KEY, REASON_KEY, RECEIVED_KEY};
 use self::{parts::Parts, site::Site, store::Store, throttle::Throttle};
 use crate::delivery::Delivery;
 
@@ -144,7 +147,14 @@ impl Files {
                 None => self.offer_store().await,
             }
         };
-        tokio::join!(exchanging, store.keep_sweeping(), store.keep_erasing(), self.parts.keep_tidy(store));
+        tokio::join!(
+            exchanging,
+            self.keep_time(store),
+            store.keep_probing(),
+            store.keep_sweeping(),
+            store.keep_erasing(),
+            self.parts.keep_tidy(store)
+        );
     }
 }
 

@@ -64,7 +64,7 @@ impl Files {
         sent: &Record,
         site_now_ms: u64,
     ) -> Result<Option<Record>, Refusal> {
-        let accepted_ms = by_own_clock(sent.stored_ms, site_now_ms, self.delivery.clock.now_ms());
+        let accepted_ms = by_own_clock(sent.stored_ms, site_now_ms, self.now_ms());
         let renewal = Some(Renewal { upload: *sent, region: None });
         self.known(&sent.hash, Purpose::Upload { before_ms: Some(accepted_ms), renewal }).await
     }
@@ -77,7 +77,7 @@ impl Files {
         let record = Record { stored_ms: now_ms, ..sent };
         let Some(site_now_ms) = site_now_ms else {
             // The sender has searched already.
-            return self.parts.write(store, &record, Source::Gateway, offset, data).await.map(answer);
+            return self.parts.write(store, &record, Source::Client, offset, data).await.map(answer);
         };
         let earlier = if data.is_empty() { self.known_before(&sent, site_now_ms).await } else { Ok(None) };
         let taken = match earlier {

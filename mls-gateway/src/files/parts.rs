@@ -1,4 +1,4 @@
-//! Files that arrive from another gateway in parts. What has arrived survives a restart of either side.
+//! Files that arrive in parts, from a client or another gateway. What has arrived survives a restart of either side.
 
 use std::{
     collections::HashMap,
@@ -33,8 +33,8 @@ use super::{
 /// Where the parts come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// A gateway whose client is waiting.
-    Gateway,
+    /// A client, directly or through another gateway.
+    Client,
     Site,
     /// This site is fetching a copy, for which the owner's quota does not matter.
     Cluster,
@@ -44,7 +44,7 @@ impl Source {
     /// The folder of such files, and for how long one may get no part.
     pub(super) fn place(self) -> (&'static str, Duration) {
         match self {
-            Self::Gateway => ("parts", 10 * IDLE_TIMEOUT),
+            Self::Client => ("parts", Duration::from_secs(3600)),
             Self::Site | Self::Cluster => ("uplink-parts", Duration::from_secs(7 * 24 * 3600)),
         }
     }
@@ -65,6 +65,19 @@ impl Parts {
         source: Source,
         offset: u64,
         data: Bytes,
+    ) -> Result<u64, Refusal> {
+        self.write_with(store, record, source, offset, data, |file, room| store.add(record, file, room)).await
+    }
+
+    /// The same, but `add` stores the verified file.
+    pub(super) async fn write_with<F: Future<Output = Result<bool, Refusal>>>(
+        &self,
+        store: &Store,
+        record: &Record,
+        source: Source,
+        offset: u64,
+        data: Bytes,
+        add: impl FnOnce(TempPath, Reservation) -> F,
     ) -> Result<u64, Refusal> {
         if offset.saturating_add(data.len() as u64) > record.size {
             return Err(Refusal::malformed("a part ends after its file"));
@@ -100,7 +113,7 @@ impl Parts {
         let (hash, spool) = (record.hash, store.spool());
         let verified =
             blocking(move || take_if_matching(&path, &hash, &spool)).await?.ok_or_else(Refusal::mismatch)?;
-        store.add(record, verified, reservation).await?;
+        add(verified, reservation).await?;
         store.local.delete(&name).await?;
         Ok(record.size)
     }
@@ -121,23 +134,26 @@ impl Parts {
     /// Deletes the files whose senders have given up, and those of erased people.
     pub(super) async fn keep_tidy(&self, store: &Store) {
         loop {
-            let last = store.restrictions.last();
+            let (last, knew_time) = (store.restrictions.last(), store.clock.confirmed.is_cancelled());
             if let Err(error) = self.tidy(store).await {
                 tracing::warn!(%error, "cannot delete unfinished attachments");
             }
             // Only entries in use or with a reservation stay.
             self.0.lock().retain(|_, file| Arc::get_mut(file).is_none_or(|room| room.get_mut().is_some()));
             sleep(Duration::from_secs(1)).await;
-            _ = timeout(IDLE_TIMEOUT, store.restrictions.reached(last + 1)).await;
+            tokio::select! {
+                _ = timeout(IDLE_TIMEOUT, store.restrictions.reached(last + 1)) => {}
+                () = store.clock.confirmed.cancelled(), if !knew_time => {}
+            }
         }
     }
 
     async fn tidy(&self, store: &Store) -> io::Result<()> {
-        for (prefix, patience) in [Source::Gateway, Source::Site].map(Source::place) {
+        for (prefix, patience) in [Source::Client, Source::Site].map(Source::place) {
             let mut listing = store.local.list(prefix);
             while let Some(listed) = listing.try_next().await? {
                 let Some((owner, incarnation)) = owner_of(&listed.key) else { continue };
-                if store.age(listed.modified_ms) > patience
+                if store.clock.since_modified(listed.modified_ms) > patience
                     || store.restrictions.incarnation(&owner) > incarnation
                 {
                     self.delete(store, &listed.key).await?;

@@ -45,6 +45,10 @@ impl Refusal {
         Self::new(408, "INTERRUPTED", "the upload stopped before its end; send it again").retry_after(1)
     }
 
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.0.status == 408
+    }
+
     pub(super) fn deleted() -> Self {
         Self::new(
             410,

@@ -33,7 +33,13 @@ impl Upload {
         Self { body, frame: Bytes::new(), left: size, revoked: revoked.fuse().boxed() }
     }
 
-    /// Replaces the content of `piece` with the next `most` bytes, or the rest. Returns whether there were any.
+    /// The bytes that have yet to be read.
+    pub(super) fn left(&self) -> u64 {
+        self.left
+    }
+
+    /// Replaces the content of `piece` with the next `most` bytes, or the rest. Returns whether there were any. After a failure, `piece` has
+    /// what has arrived.
     pub(super) async fn read(&mut self, piece: &mut Vec<u8>, most: usize) -> Result<bool, Refusal> {
         let wanted = most.min(self.left as usize);
         piece.clear();

@@ -15,9 +15,8 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use group_log::account::digest;
 use parking_lot::Mutex;
-use service_kit::clock::SharedClock;
 use tempfile::{TempDir, TempPath};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -29,6 +28,7 @@ use super::{
     ledger::{Account, LISTING_TTL, Ledger, Reservation},
     record::{COST_MIN, DELETED, EXPECTED, FILES, HEADER_BYTES, OWNERS, Record, SHARED, key},
     refusal::Refusal,
+    time::StoreClock,
     volume,
 };
 use crate::{delivery::Delivery, identity::Restrictions};
@@ -37,6 +37,7 @@ const SPOOL: &str = "spool";
 const PERSON_BYTES: u64 = 1 << 30;
 /// Deleted hashes in a store without a limit, whose sweeps still have to list them.
 const DELETED_MAX: u64 = 1 << 20;
+/// A large bucket takes minutes to count. Uploads then go on, and can exceed its limit until the count ends.
 const FIRST_COUNT_WAIT: Duration = Duration::from_secs(10);
 
 /// What is known about a hash. `T` says how to read the file.
@@ -71,6 +72,7 @@ pub(super) struct Store {
     pub(super) ledger: Arc<Ledger>,
     /// Cancelled once the ledger knows the store's size.
     pub(super) counted: CancellationToken,
+    opened: Instant,
     /// How many deleted hashes it remembers: those of the last sweep, and those that this gateway has added since.
     pub(super) deleted: AtomicU64,
     pub(super) deleted_max: u64,
@@ -81,7 +83,7 @@ pub(super) struct Store {
     /// All other files of a site are copies. It can drop them, and only their region says whether they are deleted.
     pub(super) is_site: bool,
     pub(super) restrictions: Arc<Restrictions>,
-    pub(super) clock: SharedClock,
+    pub(super) clock: StoreClock,
     /// By the first byte of a hash, held while a file is added or deleted.
     pub(super) adding: Vec<tokio::sync::Mutex<()>>,
     _temporary: Option<TempDir>,
@@ -121,13 +123,14 @@ impl Store {
             lifetime: config.lifetime,
             ledger: Ledger::new(limit, config.person_bytes.unwrap_or(PERSON_BYTES.min(limit / 4))),
             counted: CancellationToken::new(),
+            opened: Instant::now(),
             deleted: AtomicU64::default(),
             deleted_max: DELETED_MAX.min(limit / COST_MIN / 4).min(inodes / 8),
             unsent: Mutex::default(),
             unread: Mutex::default(),
             is_site: delivery.cluster.uplink().is_some() && delivery.demls.is_some(),
             restrictions: Arc::clone(&delivery.restrictions),
-            clock: Arc::clone(&delivery.clock),
+            clock: StoreClock::new(Arc::clone(&delivery.clock)),
             adding: (0..256).map(|_| Default::default()).collect(),
             _temporary,
         }))
@@ -147,8 +150,9 @@ impl Store {
 
     /// Whether a file has expired or its owner was erased. It cannot be read from then on, whenever it is swept.
     pub(super) fn is_over(&self, record: &Record) -> bool {
-        self.is_erased(record)
-            || (self.age(record.stored_ms) >= self.lifetime && !self.unsent.lock().contains(&record.hash))
+        let age = |now_ms: u64| Duration::from_millis(now_ms.saturating_sub(record.stored_ms));
+        let has_expired = self.clock.confirmed_ms().is_some_and(|now_ms| age(now_ms) >= self.lifetime);
+        self.is_erased(record) || (has_expired && !self.unsent.lock().contains(&record.hash))
     }
 
     async fn first_bytes(&self, key: &str, length: u64) -> io::Result<Option<Vec<u8>>> {
@@ -253,8 +257,7 @@ impl Store {
 
     async fn reserve_free(&self, record: &Record, person: Account) -> Result<Reservation, Refusal> {
         if self.ledger.store_limit < u64::MAX {
-            let counted = timeout(FIRST_COUNT_WAIT, self.counted.cancelled()).await;
-            counted.map_err(|_| Refusal::unavailable("its files have not been counted yet"))?;
+            _ = timeout_at(self.opened + FIRST_COUNT_WAIT, self.counted.cancelled()).await;
         }
         let disk_room = self.disk_room().await?;
         self.with_count(person, || self.ledger.reserve(person, record.cost(), disk_room)).await

@@ -27,8 +27,11 @@ const REMEMBERED_MIN: Duration = Duration::from_secs(24 * 3600);
 const LISTINGS_MAX: usize = 64;
 /// The oldest copies that an eviction considers. Even the smallest make room for the largest file.
 const EVICTED_MAX: usize = 4096;
+/// A deletion takes several round trips to a bucket.
+const DELETIONS_AT_ONCE: usize = 32;
 
 /// The result of listing and deleting files.
+#[derive(Default)]
 struct Swept {
     kept_bytes: u64,
     /// Why a file could not be deleted.
@@ -38,12 +41,17 @@ struct Swept {
 impl Store {
     pub(super) async fn keep_sweeping(&self) {
         loop {
+            // Without the cluster's time, this sweep only counts.
+            let knew_time = self.clock.confirmed.is_cancelled();
             let mut pause = (self.lifetime / 10).clamp(INTERVAL_MIN, INTERVAL_MAX);
             if let Err(error) = self.sweep_all().await {
                 tracing::warn!(%error, "cannot list the attachment store: check its address, credentials and permissions");
                 pause = RETRY_PAUSE;
             }
-            sleep(pause).await;
+            tokio::select! {
+                () = sleep(pause) => {}
+                () = self.clock.confirmed.cancelled(), if !knew_time => {}
+            }
         }
     }
 
@@ -114,7 +122,7 @@ impl Store {
         while let Some(listed) = listing.try_next().await? {
             let is_ours = listed.key.split('/').nth(1).and_then(parse_hash::<32>).is_some();
             let is_erased = Record::from_key_in(&listed.key).is_some_and(|upload| self.is_erased(&upload));
-            if is_ours && (is_erased || self.age(listed.modified_ms) > age_max) {
+            if is_ours && (is_erased || self.clock.since_modified(listed.modified_ms) > age_max) {
                 self.backend.delete(&listed.key).await?;
             } else {
                 kept += 1;
@@ -124,16 +132,22 @@ impl Store {
     }
 
     async fn sweep(&self, prefix: &str) -> io::Result<Swept> {
-        let (mut listing, mut kept_bytes, mut failure) = (self.backend.list(prefix), 0, None);
-        while let Some(listed) = listing.try_next().await? {
-            let Some(record) = Record::from_owner_key(&listed.key) else { continue };
-            if !self.is_over(&record)
-                || self.delete(&record).await.map_err(|error| failure = Some(error)).is_err()
-            {
-                kept_bytes += record.cost();
-            }
+        let each = self.backend.list(prefix).map_ok(|listed| self.sweep_one(listed.key));
+        let mut swept = each.try_buffer_unordered(DELETIONS_AT_ONCE);
+        let mut all = Swept::default();
+        while let Some(Swept { kept_bytes, failure }) = swept.try_next().await? {
+            all = Swept { kept_bytes: all.kept_bytes + kept_bytes, failure: failure.or(all.failure) };
         }
-        Ok(Swept { kept_bytes, failure })
+        Ok(all)
+    }
+
+    async fn sweep_one(&self, owner_key: String) -> io::Result<Swept> {
+        let Some(record) = Record::from_owner_key(&owner_key) else { return Ok(Swept::default()) };
+        let deleted = if self.is_over(&record) { Some(self.delete(&record).await) } else { None };
+        Ok(match deleted {
+            Some(Ok(())) => Swept::default(),
+            kept => Swept { kept_bytes: record.cost(), failure: kept.and_then(Result::err) },
+        })
     }
 
     /// Drops a site's oldest copies to free `bytes`, and some more so that the next files need no listing. Drops none if all are too few.

@@ -1,6 +1,6 @@
 //! `concordat.files.v1.FileExchange`: passes requests for attachments from one gateway to another. Nothing is stored or replicated.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use concordat_proto::{
@@ -23,7 +23,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::client_scope::{ClientScope, ScopeRule};
+use crate::{
+    client_scope::{ClientScope, ScopeRule},
+    raft::clocks::Clocks,
+};
 
 /// A part of 512 KiB and its description.
 const MESSAGE_BYTES: usize = 513 * 1024;
@@ -82,12 +85,17 @@ impl Stores {
 pub(crate) struct FilesApi {
     stores: Mutex<Stores>,
     rules: Vec<ScopeRule>,
+    clocks: Arc<Clocks>,
     stop: CancellationToken,
 }
 
 /// Serves until `stop`.
-pub(crate) fn service(rules: Vec<ScopeRule>, stop: CancellationToken) -> FileExchangeServer<FilesApi> {
-    FileExchangeServer::new(FilesApi { stores: Mutex::default(), rules, stop })
+pub(crate) fn service(
+    rules: Vec<ScopeRule>,
+    clocks: Arc<Clocks>,
+    stop: CancellationToken,
+) -> FileExchangeServer<FilesApi> {
+    FileExchangeServer::new(FilesApi { stores: Mutex::default(), rules, clocks, stop })
         .max_decoding_message_size(MESSAGE_BYTES)
 }
 
@@ -192,7 +200,7 @@ impl FileExchange for FilesApi {
                 _ => all.is_incomplete = true,
             }
         }
-        Ok(Response::new(all))
+        Ok(Response::new(ForwardResponse { now_ms: self.clocks.now_ms(), ..all }))
     }
 }
 

@@ -5,6 +5,7 @@ import { toBytes } from "./bytes.js"
 import type { Attachment, EncryptedFile, PostedFile, Request } from "./core/types.js"
 import type { Token } from "./gateway.js"
 import { type Send, send } from "./http.js"
+import { Turns } from "./resume.js"
 import { type Endpoint, gatewayStore, get, MAX_ATTACHMENT_BYTES, put, type TransferOptions, tooLarge } from "./transfers.js"
 
 /** The name and type of a file. */
@@ -66,7 +67,7 @@ const absolute = (url: string) => (typeof location === "undefined" ? url : new U
 
 /** @internal */
 export function atGateway(gateway: string, headers: Endpoint["headers"], through: Send = send): Endpoint {
-  return { url: absolute(`${gateway.replace(/\/+$/, "")}/attachments`), headers, send: through }
+  return { url: absolute(`${gateway.replace(/\/+$/, "")}/attachments`), headers, send: through, turns: { up: new Turns(), down: new Turns() } }
 }
 
 /** @internal */

@@ -1,13 +1,16 @@
-// One upload or download of ciphertext, with its timeout and its errors.
+// An upload or download of ciphertext, with its attempts, its timeout and its errors.
 import type { Transport } from "@connectrpc/connect"
 import { concat } from "./bytes.js"
 import { ConcordatError, DEVICE_REVOKED } from "./error.js"
 import type { Answer, Send, Transfer } from "./http.js"
+import { pause, Retries, type Turns } from "./resume.js"
 
 /** The largest file that can be attached: 32 MiB. */
 export const MAX_ATTACHMENT_BYTES = 32 * 1024 * 1024
 const TAG_BYTES = 16
 const IDLE_MS = 60_000
+/** A smaller upload starts again if it is cut. That saves the round trip which asks where to continue. */
+const RESUMABLE_BYTES = 128 * 1024
 
 /** How to follow and cancel an upload or download. */
 export interface TransferOptions {
@@ -25,6 +28,8 @@ export interface Endpoint {
   readonly uploadIdleMs?: number
   /** Then the form of its responses is known, and a download ends when it exceeds the size that its sender has named. */
   readonly isGateway?: boolean
+  /** A gateway limits how many uploads and downloads a person has at once. */
+  readonly turns?: { readonly up: Turns; readonly down: Turns }
   headers(): Promise<Record<string, string>>
 }
 
@@ -50,31 +55,85 @@ export const tooLarge = () =>
   new ConcordatError("TOO_LARGE", `an attachment has at most ${MAX_ATTACHMENT_BYTES} bytes: send a smaller file, or a link`)
 
 export function put(store: Endpoint, url: string, ciphertext: Uint8Array, options: TransferOptions): Promise<void> {
-  return watched(store, store.uploadIdleMs ?? IDLE_MS, options, async (transfer) => {
-    await check(store, await store.send(url, ciphertext as Uint8Array<ArrayBuffer>, transfer))
-    transfer.onProgress(ciphertext.length, ciphertext.length)
+  const size = ciphertext.length
+  /** Sends the file from `offset` on. Returns how many bytes the store has, unless that is all. */
+  const send = (query: string, offset: number) =>
+    watched(store, store.uploadIdleMs ?? IDLE_MS, options, async (transfer) => {
+      const onProgress = (done: number) => offset < size && transfer.onProgress(offset + done, size)
+      const address = query ? `${url}${url.includes("?") ? "&" : "?"}${query}` : url
+      const answer = await store.send(address, ciphertext.subarray(offset) as Uint8Array<ArrayBuffer>, { ...transfer, onProgress })
+      await check(store, answer)
+      if (store.isGateway && answer.status === 202) return Math.min(Number(answer.header("concordat-received")) || 0, size)
+      transfer.onProgress(size, size)
+      return undefined
+    })
+  return attempts(store, store.turns?.up, options, async (retries) => {
+    let [query, offset] = ["", 0]
+    try {
+      if (store.isGateway && size > RESUMABLE_BYTES) {
+        const received = await send(`size=${size}`, size)
+        if (received === undefined) return
+        retries.reached(received)
+        ;[query, offset] = [`size=${size}&offset=${received}`, received]
+      }
+    } catch (error) {
+      // An older gateway takes the request for an empty file.
+      if (!(error instanceof ConcordatError && error.facts.cause === "HASH_MISMATCH")) throw error
+    }
+    if ((await send(query, offset)) !== undefined)
+      throw new ConcordatError("ATTACHMENT_UNAVAILABLE", "the store has lost the beginning of the upload: try again", {}, true)
   })
 }
 
 export function get(store: Endpoint, url: string, size: number, options: TransferOptions): Promise<Uint8Array> {
-  return watched(store, IDLE_MS, options, async (transfer) => {
-    const [answer, chunks] = [await store.send(url, undefined, transfer), [] as Uint8Array[]]
-    await check(store, answer)
-    const length = Number(answer.header("content-length"))
-    let [done, total] = [0, length || size]
-    for await (const chunk of answer.body) {
-      chunks.push(chunk)
-      done += chunk.length
-      total = Math.max(total, done)
-      if (total > MAX_ATTACHMENT_BYTES + TAG_BYTES) throw tooLarge()
-      if (store.isGateway && size > 0 && done > size + TAG_BYTES)
-        throw new ConcordatError("ATTACHMENT_INVALID", "the file is larger than its `size` says: ask the sender to send it again")
-      transfer.onProgress(done, total)
+  const chunks: Uint8Array[] = []
+  let done = 0
+  return attempts(store, store.turns?.down, options, (retries) =>
+    watched(store, IDLE_MS, options, async (transfer) => {
+      const headers = done > 0 ? { ...transfer.headers, range: `bytes=${done}-` } : transfer.headers
+      const answer = await store.send(url, undefined, { ...transfer, headers })
+      await check(store, answer)
+      // An older gateway ignores the range.
+      let position = answer.status === 206 ? done : 0
+      const length = Number(answer.header("content-length"))
+      const end = length && position + length
+      let total = end || size
+      for await (const chunk of answer.body) {
+        if (position + chunk.length > done) chunks.push(chunk.subarray(done - position))
+        position += chunk.length
+        done = Math.max(done, position)
+        total = Math.max(total, done)
+        if (total > MAX_ATTACHMENT_BYTES + TAG_BYTES) throw tooLarge()
+        if (store.isGateway && size > 0 && done > size + TAG_BYTES)
+          throw new ConcordatError("ATTACHMENT_INVALID", "the file is larger than its `size` says: ask the sender to send it again")
+        retries.reached(done)
+        transfer.onProgress(done, total)
+        // After the last byte, a failure would lead to a request for an empty range.
+        if (store.isGateway && position === end && done === size + TAG_BYTES) break
+      }
+      // Node.js ends a stream that was cut without an error. A proxy that compresses makes the length differ too.
+      if (done < Math.min(end, size + TAG_BYTES)) throw new Error("the download was cut short")
+      return concat(chunks)
+    }),
+  )
+}
+
+/** Repeats `attempt` while that is worth it. An app's own store gets one, because nothing is known about it. */
+async function attempts<T>(store: Endpoint, turns: Turns | undefined, { signal }: TransferOptions, attempt: (retries: Retries) => Promise<T>) {
+  const [endTurn, retries] = [await turns?.take(signal), new Retries()]
+  try {
+    for (;;) {
+      try {
+        return await attempt(retries)
+      } catch (error) {
+        const ms = store.isGateway && !signal?.aborted && error instanceof ConcordatError ? retries.pauseAfter(error) : undefined
+        if (ms === undefined) throw error
+        await pause(ms, signal)
+      }
     }
-    // Node.js ends a stream that was cut without an error. A proxy that compresses makes the length differ too.
-    if (done < Math.min(length, size + TAG_BYTES)) throw new Error("the download was cut short")
-    return concat(chunks)
-  })
+  } finally {
+    endTurn?.()
+  }
 }
 
 async function watched<T>(

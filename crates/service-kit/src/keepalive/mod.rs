@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, Sleep, sleep_until},
 };
 
-pub use self::schedule::{ARRIVAL_MAX, IDLE_INTERVAL, Side};
+pub use self::schedule::{ARRIVAL_MAX, IDLE_INTERVAL, Side, time_to_drain};
 use self::{
     frames::{ACK, Frames, PING, PREFACE_BYTES, TYPE_OFFSET, UNKNOWN_TYPE},
     schedule::{Action, Schedule},
@@ -77,7 +77,10 @@ impl KeepAlive {
                 }
             } else if action == Action::Ping {
                 self.schedule.pinged(now);
-                self.unsent.get_or_insert(PING);
+                if self.unsent.is_none() {
+                    self.unsent = Some(PING);
+                    self.schedule.in_flight.pinged();
+                }
             } else if is_stalled {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not answer pings"));
             } else {
@@ -105,6 +108,7 @@ impl KeepAlive {
     }
 
     fn note_written(&mut self, mut bytes: &[u8]) {
+        self.schedule.in_flight.written += bytes.len() as u64;
         // SETTINGS begins with the high byte of its length, and a response in HTTP/1.1 with a letter.
         while bytes.first().is_some_and(|first| *self.is_http2.get_or_insert(*first == 0)) {
             let (taken, frame) = self.outgoing.advance(bytes);
@@ -119,6 +123,7 @@ impl KeepAlive {
             // h2 would log a warning. It still does for an acknowledgement that arrives in pieces.
             if self.is_http2.is_some() && self.incoming.is_at_boundary() && bytes.starts_with(ACK) {
                 bytes[TYPE_OFFSET] = UNKNOWN_TYPE;
+                self.schedule.in_flight.acknowledged();
             }
             let (taken, _) = self.incoming.advance(bytes);
             bytes = &mut bytes[taken..];

@@ -1,6 +1,6 @@
 //! When one end of a connection pings, and when it gives the other end up.
 
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
@@ -12,6 +12,41 @@ pub const IDLE_INTERVAL: Duration = Duration::from_secs(47);
 pub const ARRIVAL_MAX: Duration = Duration::from_secs(1);
 /// A connection is quiet after so long. A ping is answered within this time, too.
 const QUIET: Duration = Duration::from_secs(10);
+
+/// 64 kbit/s, less the overhead of TCP and TLS.
+const SLOWEST_BYTES_PER_SECOND: u64 = 7000;
+/// The slowest line carries this within the usual timeouts.
+const USUAL_BYTES: u64 = 64 * 1024;
+/// Enough for the buffers of a socket and a proxy.
+const DRAIN_MAX: Duration = Duration::from_secs(600);
+const UNANSWERED_MAX: usize = 64;
+
+/// For how much longer than usual a peer can be silent while it receives so many bytes. With a large window it has nothing to send meanwhile.
+pub fn time_to_drain(bytes: u64) -> Duration {
+    DRAIN_MAX.min(Duration::from_secs(bytes.saturating_sub(USUAL_BYTES) / SLOWEST_BYTES_PER_SECOND))
+}
+
+/// The bytes that the peer may not have read yet. The answer to a ping confirms all that was written before it.
+#[derive(Debug, Default)]
+pub(super) struct InFlight {
+    pub(super) written: u64,
+    confirmed: u64,
+    /// `written` at each ping.
+    unanswered: VecDeque<u64>,
+}
+
+impl InFlight {
+    pub(super) fn pinged(&mut self) {
+        if self.unanswered.len() == UNANSWERED_MAX {
+            self.unanswered.pop_front();
+        }
+        self.unanswered.push_back(self.written);
+    }
+
+    pub(super) fn acknowledged(&mut self) {
+        self.confirmed = self.unanswered.pop_front().unwrap_or(self.confirmed);
+    }
+}
 
 /// The end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,11 +71,12 @@ pub(super) struct Schedule {
     check: Option<(Instant, Instant)>,
     /// When the unanswered ping was due.
     pinged: Option<Instant>,
+    pub(super) in_flight: InFlight,
 }
 
 impl Schedule {
     pub(super) fn new(side: Side, now: Instant) -> Self {
-        Schedule { side, heard: now, check: None, pinged: None }
+        Schedule { side, heard: now, check: None, pinged: None, in_flight: InFlight::default() }
     }
 
     pub(super) fn heard(&mut self, now: Instant) {
@@ -71,7 +107,9 @@ impl Schedule {
     pub(super) fn next(&self) -> (Instant, Action) {
         // The server's heartbeat comes first, then its ping, and only then the client's.
         let (lag, patience, timeout) = match self.side {
-            Side::Server => (1, ARRIVAL_MAX, QUIET),
+            Side::Server => {
+                (1, ARRIVAL_MAX, QUIET + time_to_drain(self.in_flight.written - self.in_flight.confirmed))
+            }
             Side::Client => (2, QUIET, 2 * QUIET),
         };
         if let Some(pinged) = self.pinged {

@@ -65,6 +65,31 @@ async fn a_busy_stream_is_pinged_every_10_seconds_and_right_after_its_end() {
     assert_eq!(run(Side::Server, &parts, 999).await, (vec![10, 20, 25, 73, 121], None));
 }
 
+/// DATA frames with 160 KiB, which take 20 s at 64 kbit/s.
+fn download() -> Vec<u8> {
+    [&b"\0\x40\0\0\0\0\0\0\x01"[..], &[0; 1 << 14]].concat().repeat(10)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_reader_gets_the_time_that_a_slow_line_needs_for_its_download() {
+    assert_eq!(run(Side::Server, &[(0, SETTINGS), (0, &download())], 0).await.1, Some(34));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_download_that_has_arrived_gives_a_sleeping_device_no_more_time() {
+    let (near, mut far) = duplex(1 << 20);
+    let (mut server, begin) = (KeepAlive::new(Io::new(near, None), Side::Server), Instant::now());
+    let sent = [SETTINGS, &download()].concat();
+    server.write_all(&sent).await.unwrap();
+    let answer = async {
+        far.read_exact(&mut vec![0; sent.len() + PING.len()]).await.unwrap();
+        far.write_all(&[&[1; PREFACE_BYTES], SETTINGS, ACK].concat()).await.unwrap();
+    };
+    let mut read = Vec::new();
+    assert!(tokio::join!(server.read_to_end(&mut read), answer).0.is_err());
+    assert_eq!(begin.elapsed().as_secs(), 2 + 48 + 10);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_client_pings_when_a_call_is_not_answered() {
     let parts = [(0, &[1; PREFACE_BYTES][..]), (0, SETTINGS), (60, MESSAGE)];

@@ -8,6 +8,8 @@ mod grpc;
 #[cfg_attr(target_family = "wasm", path = "hosted_line.rs")]
 pub(crate) mod line;
 #[cfg(not(target_family = "wasm"))]
+mod resume;
+#[cfg(not(target_family = "wasm"))]
 mod switch;
 
 use bytes::Bytes;

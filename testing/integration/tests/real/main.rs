@@ -3,6 +3,7 @@
 
 mod a_year;
 mod app;
+mod attachments;
 mod cipher_suites;
 mod claims;
 mod commands;

@@ -7,6 +7,7 @@ mod posts;
 mod renewal;
 mod site;
 mod store;
+mod transfers;
 
 use std::{fs, time::Duration};
 

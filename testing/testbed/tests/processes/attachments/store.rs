@@ -192,6 +192,26 @@ async fn an_erasure_that_the_store_has_failed_is_repeated_before_the_next_sweep(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_unusable_store_is_named_before_anybody_uploads() {
+    let cluster = prepare(&[]);
+    let gateway = &cluster.gateways()[0];
+    let obstacle = gateway.data_dir().join("attachments/probe");
+    fs::create_dir_all(obstacle.parent().unwrap()).unwrap();
+    fs::write(&obstacle, "").unwrap();
+    cluster.launch().await.unwrap();
+    let usable =
+        async || gateway.service().metrics().await.unwrap().sum("concordat_gateway_attachment_store_usable");
+    until("the metric", async || usable().await == Some(0.0)).await;
+    assert!(
+        fs::read_to_string(gateway.service().log_path())
+            .unwrap()
+            .contains("cannot write to the attachment store")
+    );
+    fs::remove_file(obstacle).unwrap();
+    until("the recovery", async || usable().await == Some(1.0)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn files_leave_the_end_of_a_disk_to_messages() {
     let cluster = prepare(&[]);
     let Some(disk) = Tmpfs::mount(cluster.gateways()[0].data_dir()) else { return };
@@ -207,10 +227,10 @@ async fn files_leave_the_end_of_a_disk_to_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn abandoned_parts_are_deleted_after_minutes_and_those_from_a_site_after_a_week() {
+async fn abandoned_parts_are_deleted_after_an_hour_and_those_from_a_site_after_a_week() {
     let cluster = prepare(&[]);
     let store = cluster.gateways()[0].data_dir().join("attachments");
-    let ages = [("parts", 1), ("parts", 11), ("uplink-parts", 6 * 24 * 60), ("uplink-parts", 8 * 24 * 60)];
+    let ages = [("parts", 50), ("parts", 70), ("uplink-parts", 6 * 24 * 60), ("uplink-parts", 8 * 24 * 60)];
     let parts = ages.map(|(folder, minutes)| {
         fs::create_dir_all(store.join(folder)).unwrap();
         let path = store.join(format!("{folder}/{}.{}.0.9", File::random(16).hash, "07".repeat(16)));
@@ -219,6 +239,6 @@ async fn abandoned_parts_are_deleted_after_minutes_and_those_from_a_site_after_a
         path
     });
     cluster.launch().await.unwrap();
-    until("the oldest part to be deleted", async || !parts[3].exists()).await;
+    until("the old parts to be deleted", async || !parts[1].exists() && !parts[3].exists()).await;
     assert_eq!(parts.map(|part| part.exists()), [true, false, true, false]);
 }
